@@ -3,13 +3,11 @@
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, TaskContext, uses};
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::job::JobOptions;
 use rayos_base::time::Duration;
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileOwner, FileTask};
-use spin::Mutex;
 
 uses!(Storage);
 
@@ -19,7 +17,7 @@ pub(super) const CHECK_ESTIMATE: Duration = Duration::from_millis(5);
 pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 /// A disk that is not ready within this time counts as missing.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Retry interval while the disk, the file system or all cores are busy.
+/// Retry interval while the disk or the file system is busy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) const CHECK_FAILED: &str = "internal error while validating the program; see log";
 
@@ -33,21 +31,11 @@ pub(super) async fn run_job<T: Send + 'static>(
     cx: &mut TaskContext,
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    // A full queue drops the job's closure. `work` is shared, so that it survives for the next attempt.
-    let work = Arc::new(Mutex::new(Some(work)));
-    let start = |kernel: &mut KernelContext| {
-        let work = work.clone();
-        kernel.start_job(JobOptions::long_running(CHECK_ESTIMATE), move || {
-            let work = work.lock().take()?;
-            Some(work())
-        })
-    };
-    let deadline = cx.with(|kernel, _| kernel.now() + LOAD_TIMEOUT);
-    let job = cx.retry(RETRY_INTERVAL, deadline, start).await?;
-    match job.await {
-        Ok(Some(result)) => result,
-        _ => Err(CHECK_FAILED.into()),
-    }
+    cx.poll_each_tick(|it| it.jobs.has_capacity().then_some(()))
+        .await;
+    let options = JobOptions::long_running(CHECK_ESTIMATE);
+    let job = cx.with(|kernel, _| kernel.start_job(options, work))?;
+    job.await.map_err(|_| CHECK_FAILED)?
 }
 
 /// Reads a file from the exchange partition (the FAT file system for the user's files). Returns `None` if the file does

@@ -9,10 +9,9 @@ use super::catalog::{ImageContents, read_program};
 use super::{ImageResource, image_with_digest};
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::wasm::sizing::ProgramShape;
-use crate::workloads::loading::CHECK_ESTIMATE;
+use crate::workloads::loading::run_job;
 use alloc::boxed::Box;
 use rayos_base::digest::Digest;
-use rayos_base::job::JobOptions;
 
 /// Returns the defaults of the program with this digest. If no image name refers to the program, the program's file is
 /// read, and the call fails unless that file reaches this node. Guessing the defaults instead could leave a volume
@@ -30,11 +29,9 @@ async fn read_file(cx: &mut TaskContext, digest: Digest) -> Result<ImageResource
     }
 
     let bytes = read_program(cx, &digest).await?;
-    let parse = move || ProgramShape::parse(&bytes)?.default_memory_mib();
-    let options = JobOptions::long_running(CHECK_ESTIMATE);
-    let parsed = cx.with(|kernel, _| kernel.start_job(options, parse))?;
+    let shape = run_job(cx, move || Ok(ProgramShape::parse(&bytes))).await?;
     Ok(ImageResource {
-        memory_mib: parsed.await?,
+        memory_mib: shape.and_then(|it| it.default_memory_mib()),
         ..ImageResource::default()
     })
 }

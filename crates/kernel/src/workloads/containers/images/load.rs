@@ -14,11 +14,10 @@ use super::{Image, store_image};
 use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::containers::Containers;
-use crate::workloads::loading::CHECK_ESTIMATE;
+use crate::workloads::loading::run_job;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
-use rayos_base::job::JobOptions;
 use rayos_base::subject::UserId;
 use rayos_fat::files::append_chunk;
 use serde::de::IgnoredAny;
@@ -109,11 +108,9 @@ impl ArchiveLoader {
         let mut reader = core::mem::take(&mut self.reader);
         let work = move || {
             let item = reader.read();
-            (reader, item)
+            Ok((reader, item))
         };
-        cx.wait_until(|it| it.jobs.has_capacity()).await;
-        let job = cx.with(|cx, _| cx.start_job(JobOptions::long_running(CHECK_ESTIMATE), work))?;
-        let (reader, item) = job.await?;
+        let (reader, item) = run_job(cx, work).await?;
         self.reader = reader;
         Ok(item?)
     }

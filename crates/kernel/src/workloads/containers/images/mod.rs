@@ -43,7 +43,7 @@ use crate::security::users::{Scope, outside_limits};
 use crate::storage::bundle;
 use crate::storage::commands::files;
 use crate::subsystem::*;
-use crate::workloads::loading::CHECK_ESTIMATE;
+use crate::workloads::loading::run_job;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -51,7 +51,6 @@ use alloc::vec::Vec;
 use core::num::NonZeroU32;
 use rayos_base::capability::Capability;
 use rayos_base::digest::{Digest, Hex, sha256};
-use rayos_base::job::JobOptions;
 use rayos_base::metric::Usage;
 use rayos_base::report::{Report, Value};
 use rayos_base::sorted::{SortedMap, SortedSet};
@@ -484,32 +483,27 @@ pub(super) async fn store_image(
     origin: Option<ProgramOrigin>,
 ) -> Result<Image, Failure> {
     let expected = origin.as_ref().map(|it| it.digest);
-    let checked = cx.with(|kernel, _| {
-        let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
-        let has_compiler = bundle::has_compiler(kernel);
-        // A validation may use all of `budget_bytes`. That is safe even with several uploads at once, because
-        // long-running jobs run one at a time.
-        kernel.start_job(
-            JobOptions::long_running(CHECK_ESTIMATE),
-            move || -> Result<_, String> {
-                let digest = sha256(&[&bytes]);
-                if expected.is_some_and(|expected| expected != digest) {
-                    return Err(
-                        "the program does not match its SHA-256 digest; pull or upload it again"
-                            .into(),
-                    );
-                }
-                let skips_validation = bytes.starts_with(rayos_init_protocol::RUNTIME_SIGNATURE)
-                    || (has_compiler && WasmProgram::can_be_compiled(&bytes));
-                if !skips_validation {
-                    WasmProgram::validate(&bytes, budget_bytes)?;
-                }
-                Ok((digest, ProgramShape::parse(&bytes), bytes))
-            },
-        )
-    })?;
+    // A validation may use all of `budget_bytes`. That is safe even with several uploads at once, because long-running
+    // jobs run one at a time.
+    let budget_bytes =
+        cx.with(|kernel, _| kernel.get::<Containers>().table.load_budget_bytes(kernel));
+    let has_compiler = cx.with(|kernel, _| bundle::has_compiler(kernel));
+    let check = move || -> Result<_, String> {
+        let digest = sha256(&[&bytes]);
+        if expected.is_some_and(|expected| expected != digest) {
+            return Err(
+                "the program does not match its SHA-256 digest; pull or upload it again".into(),
+            );
+        }
+        let skips_validation = bytes.starts_with(rayos_init_protocol::RUNTIME_SIGNATURE)
+            || (has_compiler && WasmProgram::can_be_compiled(&bytes));
+        if !skips_validation {
+            WasmProgram::validate(&bytes, budget_bytes)?;
+        }
+        Ok((digest, ProgramShape::parse(&bytes), bytes))
+    };
 
-    let checked = checked.await?;
+    let checked = run_job(cx, check).await;
     let (digest, shape, bytes) =
         checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
 

@@ -7,11 +7,10 @@ use super::pull::Blob;
 use super::tar::{TarItem, TarReader};
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::Containers;
-use crate::workloads::loading::CHECK_ESTIMATE;
+use crate::workloads::loading::run_job;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
-use rayos_base::job::JobOptions;
 use rayos_docker::json::parse;
 use rayos_fat::files::append_chunk;
 use serde_json::Value;
@@ -75,8 +74,7 @@ pub(crate) async fn extract_program(
         let program = only_file(&layer, bytes_max)?;
         Ok((sha256(&[&program]), program))
     };
-    let job = cx.with(|cx, _| cx.start_job(JobOptions::long_running(CHECK_ESTIMATE), work))?;
-    Ok(job.await??)
+    Ok(run_job(cx, work).await?)
 }
 
 fn only_file(layer: &[u8], bytes_max: usize) -> Result<Vec<u8>, String> {
