@@ -361,30 +361,24 @@ impl Containers {
 
     pub(crate) async fn upload_program(
         cx: &mut TaskContext,
-        mut upload: Upload,
+        upload: &mut Upload,
         digest: Digest,
     ) -> Result<(), Failure> {
         let Some(size) = cx.with(|kernel, _| kernel.get::<Self>().programs.size(&digest)) else {
-            return upload.finish(cx, Ok(())).await;
+            return Ok(());
         };
 
         if size <= LinuxImage::FILE_BYTES_MAX {
             // A file this small may describe a Linux image, so it is read into memory and decrypted as a whole.
-            let sent = match Self::load_program(cx, &digest).await {
-                Ok(bytes) => {
-                    let size = bytes.len();
-                    upload.write(cx, FileHeader { digest, size }, &bytes).await
-                }
-                Err(why) => Err(why),
-            };
-            return upload.finish(cx, sent).await;
+            let bytes = Self::load_program(cx, &digest).await?;
+            let size = bytes.len();
+            return upload.write(cx, FileHeader { digest, size }, &bytes).await;
         }
 
-        let sent = files::stream_with_size(cx, &path_of(&digest), async |cx, chunk, size| {
+        files::stream_with_size(cx, &path_of(&digest), async |cx, chunk, size| {
             upload.write(cx, FileHeader { digest, size }, &chunk).await
         })
-        .await;
-        upload.finish(cx, sent).await
+        .await
     }
 
     /// Stores a program if it matches its digest.

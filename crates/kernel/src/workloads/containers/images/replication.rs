@@ -280,20 +280,19 @@ async fn receive(
 
 pub(crate) async fn upload_layer(
     cx: &mut TaskContext,
-    mut upload: Upload,
+    upload: &mut Upload,
     digest: Digest,
     size: u64,
     offset: u64,
 ) -> Result<(), Failure> {
     let layer = Blob { digest, size };
     if !cx.with(|cx, _| layers::is_stored(cx, &layer)) {
-        return upload.finish(cx, Ok(())).await;
+        return Ok(());
     }
     let header = FileHeader {
         digest,
         size: size.saturating_sub(offset) as usize,
     };
     let send = async |cx: &mut TaskContext, chunk: &[u8]| upload.write(cx, header, chunk).await;
-    let sent = layers::read(cx, &layer, offset, send).await;
-    upload.finish(cx, sent).await
+    layers::read(cx, &layer, offset, send).await
 }

@@ -185,25 +185,25 @@ impl ImageReplicator {
     }
 }
 
-async fn serve(cx: &mut TaskContext, upload: Upload) -> Result<(), Failure> {
-    let request = upload.request(cx).await?;
-    match request {
-        FetchRequest::Image(digest) => Containers::upload_program(cx, upload, digest).await,
+async fn serve(cx: &mut TaskContext, mut upload: Upload) -> Result<(), Failure> {
+    let sent = match upload.request(cx).await? {
+        FetchRequest::Image(digest) => Containers::upload_program(cx, &mut upload, digest).await,
         FetchRequest::Code { compiler, module } => {
-            Containers::upload_code(cx, upload, compiler, module).await
+            return Containers::upload_code(cx, upload, compiler, module).await;
         }
         FetchRequest::Layer {
             digest,
             size,
             offset,
-        } => replication::upload_layer(cx, upload, digest, size, offset).await,
+        } => replication::upload_layer(cx, &mut upload, digest, size, offset).await,
         FetchRequest::CompleteImage(digest)
             if cx.with(|kernel, _| replication::has_layers(kernel, &digest)) =>
         {
-            Containers::upload_program(cx, upload, digest).await
+            Containers::upload_program(cx, &mut upload, digest).await
         }
-        FetchRequest::CompleteImage(_) | FetchRequest::Update(_) => upload.finish(cx, Ok(())).await,
-    }
+        FetchRequest::CompleteImage(_) | FetchRequest::Update(_) => Ok(()),
+    };
+    upload.finish(cx, sent).await
 }
 
 /// Returns the nodes to ask for an image.
