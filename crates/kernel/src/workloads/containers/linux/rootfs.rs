@@ -8,7 +8,7 @@ use super::member::{DiskName, Member};
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::images::layers;
-use crate::workloads::containers::images::linux_image::{LinuxImage, snapshot_of};
+use crate::workloads::containers::images::linux_image::{LinuxImage, snapshot_of, unpacked_bytes};
 use crate::workloads::containers::images::unpack_queue::UnpackShare;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::volumes::initial_files::InitialFiles;
@@ -62,13 +62,7 @@ pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest
     let mounted = member.as_ref().and_then(|it| it.root().ok()).cloned();
     let root = mounted.unwrap_or_else(|| RootDisk::retained_name(id, image));
     let volumes = &cx.get::<Storage>().volumes;
-    let snapshot = snapshot_of(image);
-    let mut image_bytes = u64::MAX;
-    volumes.visit_snapshots(VolumeOwner::Containers, &mut |it| {
-        if *it.name == snapshot {
-            image_bytes = it.referenced_bytes;
-        }
-    });
+    let image_bytes = unpacked_bytes(cx, image).unwrap_or(u64::MAX);
     let mut bytes = 0;
     volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
         if *it.name == root {
