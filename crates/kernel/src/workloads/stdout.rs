@@ -120,33 +120,19 @@ impl StdoutBuffer {
         }
     }
 
-    /// Offset at which the last `lines` lines start.
-    fn tail_offset(&self, lines: usize) -> u64 {
-        let length = self.bytes.len();
-        let backwards = self.bytes.iter().rev().enumerate();
-        let mut ends = backwards.filter(|(back, byte)| *back == 0 || **byte == b'\n');
-        self.total - ends.nth(lines).map_or(length, |(back, _)| back) as u64
-    }
-
     /// Visits the last `count` lines, as plain text. Invalid UTF-8 becomes replacement characters.
-    pub fn visit_lines(&self, count: usize, visit: impl FnMut(&str)) {
-        if count > 0 {
-            self.visit_lines_from(self.tail_offset(count), visit);
-        }
-    }
+    pub fn visit_lines(&self, count: usize, mut visit: impl FnMut(&str)) {
+        let bytes = self.read_from(&mut 0, usize::MAX);
+        let lines = bytes.trim_suffix(b"\n").split(|byte| *byte == b'\n');
+        let line_count = lines.clone().count();
 
-    fn visit_lines_from(&self, mut offset: u64, mut visit: impl FnMut(&str)) {
-        let is_truncated = match offset.saturating_sub(self.first_offset()) as usize {
-            0 => self.first_offset() > 0,
-            index => self.bytes.get(index - 1) != Some(&b'\n'),
-        };
-        let bytes = self.read_from(&mut offset, usize::MAX);
-        let bytes = bytes.trim_suffix(b"\n");
+        let mut first = line_count.saturating_sub(count);
         // If the output was truncated, skip the first line, which has lost its beginning.
-        let all = bytes.split(|byte| *byte == b'\n');
-        let is_first_left_out = is_truncated && all.clone().nth(1).is_some();
-        let whole = all.skip(if is_first_left_out { 1 } else { 0 });
-        for line in whole {
+        if self.first_offset() > 0 && line_count > 1 {
+            first = first.max(1);
+        }
+
+        for line in lines.skip(first) {
             let line = String::from_utf8_lossy(line);
             visit(&PlainTextFilter::default().filter(line.as_bytes()));
         }
@@ -164,5 +150,22 @@ mod tests {
         output.append(b"[\x1b[32m OK \x1b[0m] up\r\n\xff\n");
         output.visit_lines(2, |line| lines.push(String::from(line)));
         assert_eq!(lines, ["[ OK ] up", "\u{fffd}"]);
+    }
+
+    #[test]
+    fn a_line_that_has_lost_its_beginning_is_shown_only_if_it_is_alone() {
+        let last = |output: &StdoutBuffer, count| {
+            let mut lines = Vec::new();
+            output.visit_lines(count, |line| lines.push(String::from(line)));
+            lines
+        };
+        let mut output = StdoutBuffer::default();
+        output.append(&b"x".repeat(RETAINED_BYTES + 1));
+        assert_eq!(last(&output, 9).len(), 1);
+
+        output.append(b"\na\nb\n");
+        assert_eq!(last(&output, 9), ["a", "b"]);
+        assert_eq!(last(&output, 1), ["b"]);
+        assert!(last(&output, 0).is_empty());
     }
 }
