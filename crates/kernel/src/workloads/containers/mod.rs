@@ -42,6 +42,7 @@ mod fence;
 pub(crate) mod grants;
 pub mod images;
 pub mod linux;
+pub(crate) mod loader;
 mod logs;
 pub(crate) mod migration;
 pub(crate) mod network;
@@ -85,8 +86,8 @@ pub(super) use self::volumes::growth::change_local;
 pub(crate) use self::volumes::storage_names;
 pub(super) use rayos_reconciler::State as ContainerState;
 
+use self::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
 use self::volumes::ContainerVolumes;
-use self::wasm::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
 use crate::clients::NetClients;
 use crate::cluster::Cluster;
 use crate::net::Network;
@@ -188,6 +189,7 @@ pub struct Containers {
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
     loader: ProgramLoader,
+    compiler: wasm::loader::CompilerState,
     layers: images::layers::LayerStore,
     replicator: images::replication::LayerReplicator,
     image_progress: Vec<Weak<images::progress::ImageProgress>>,

@@ -5,9 +5,8 @@
 //! and `vm`. Each keeps its state in types that are private to its module.
 //!
 //! A new runtime is one more module beside them, and one more `RuntimeKind` with its features. It must also be added
-//! wherever a runtime is chosen: in `Load::run` of `wasm/loader.rs`, which loads Linux images too, and in the files that
-//! `CHOOSERS` lists in `xtask/lint/src/runtimes.rs`. Most of these fall back to WebAssembly, so the compiler does not
-//! point them out.
+//! wherever a runtime is chosen: in `Load::run` of `loader.rs`, and in the files that `CHOOSERS` lists in
+//! `xtask/lint/src/runtimes.rs`. Most of these fall back to WebAssembly, so the compiler does not point them out.
 
 use super::container::Container;
 use super::probe::ProbeSettings;

@@ -182,7 +182,7 @@ impl HeapReserve for Containers {
 impl Subsystem for Containers {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.volumes.visit_warnings(visit);
-        self.loader.visit_warnings(visit);
+        self.compiler.visit_warnings(visit);
         for container in self.table.listed() {
             container.visit_warnings(visit);
         }

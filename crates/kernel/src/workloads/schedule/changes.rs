@@ -14,11 +14,11 @@ use crate::storage::bundle;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::images::{self, Image};
+use crate::workloads::containers::loader::Preload;
 use crate::workloads::containers::service::settings::{NAME_OPTION, option_table};
 use crate::workloads::containers::service::{
     REPLICAS_OPTION, ServiceDefinition, ServiceResource, check_dependencies, is_placement_option,
 };
-use crate::workloads::containers::wasm::loader::Preload;
 use crate::workloads::containers::{self, ContainerSettings, command_task, image_task};
 use crate::workloads::networking::ports;
 use crate::workloads::vm;
@@ -277,7 +277,7 @@ pub(crate) async fn maybe_preload(
     if !can_preload {
         return Ok(None);
     }
-    Ok(Some(containers::wasm::loader::preload(cx, digest).await?))
+    Ok(Some(containers::loader::preload(cx, digest).await?))
 }
 
 /// Returns the image and digest that the service has now, if its new `settings` name the same image.

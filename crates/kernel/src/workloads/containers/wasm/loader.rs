@@ -1,4 +1,4 @@
-//! Loads a program from disk and validates it on a worker core.
+//! Finds machine code for a module, or else has the module interpreted.
 //!
 //! Compiling a module is slow, and the resulting machine code runs inside the kernel, so code is reused only if its
 //! origin can be verified. Code comes from the first source that has it: the cache on disk, the compile service,
@@ -14,51 +14,28 @@ use super::{compile_service, peer_code, sections};
 use crate::cluster::Cluster;
 use crate::security::Security;
 use crate::storage::bundle;
-use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::containers::container::Container;
-use crate::workloads::containers::images::linux_image::LinuxImage;
-use crate::workloads::containers::images::{SHORT_DIGEST_BYTES, code_path_of};
+use crate::subsystem::TaskContext;
+use crate::workloads::containers::images::{SHORT_DIGEST_BYTES, code_path_of, program_files};
+use crate::workloads::containers::loader::{Load, LoadStage};
 use crate::workloads::containers::runtime::Program;
-use crate::workloads::containers::{ContainerTable, Containers, Lookup};
-use crate::workloads::loading::{CHECK_FAILED, LOAD_TIMEOUT, code_bytes_max, read_file, run_job};
+use crate::workloads::containers::{Containers, Lookup};
+use crate::workloads::loading::{code_bytes_max, read_file, run_job};
 use crate::workloads::support_files;
 use alloc::format;
-use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
-use core::cell::{Cell, OnceCell};
 use core::fmt;
 use rayos_base::digest::{Digest, HashedBytes, Hex};
-use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
 use rayos_base::log::Level;
-use rayos_base::oneshot::Receiver;
-use rayos_base::time::Instant;
 use rayos_boot::BundledFile;
-
-/// Maximum program size on any node.
-pub(crate) const PROGRAM_BYTES_MAX: usize = 1 << 30;
 
 pub(super) const FOREIGN_CODE: &str = "built by another node or compiler, or without a disk key";
 
-/// The maximum number of programs that are loaded at the same time. The limit is low because each load may keep a
-/// module and its machine code in memory, and may occupy one of the node's HTTP client connections.
-const LOADS_MAX: usize = 3;
 /// The compiler stays in memory, so it is loaded only if it takes at most 1/8 of the spare heap.
 const COMPILER_HEAP_DIVISOR: usize = 8;
 
-type LoadResult = Result<Rc<dyn Program>, ProgramError>;
-
-/// Loads the programs that containers are waiting for. Only one load reads from the disk at a time. A new load can
-/// start while earlier loads are being compiled or are waiting for other nodes.
 #[derive(Default)]
-pub(crate) struct ProgramLoader {
-    loads: Vec<RunningLoad>,
-    preloads: Vec<Weak<Preload>>,
-    compiler: CompilerState,
-}
-
-#[derive(Default)]
-enum CompilerState {
+pub(crate) enum CompilerState {
     #[default]
     NotLoaded,
     Installed,
@@ -66,196 +43,20 @@ enum CompilerState {
     Refused(ProgramError),
 }
 
-/// Keeps a program loaded for a container that does not exist yet. An update uses this to compile the new program while
-/// the old container is still running.
-pub(crate) struct Preload {
-    digest: Digest,
-    result: OnceCell<LoadResult>,
-}
-
-pub(crate) async fn preload(
-    cx: &mut TaskContext,
-    digest: Digest,
-) -> Result<Rc<Preload>, ProgramError> {
-    let preload = Rc::new(Preload {
-        digest,
-        result: OnceCell::new(),
-    });
-    cx.with(|kernel, _| {
-        kernel
-            .get_mut::<Containers>()
-            .loader
-            .preloads
-            .push(Rc::downgrade(&preload))
-    });
-    cx.poll_each_tick(|_| preload.result.get().cloned()).await?;
-    Ok(preload)
-}
-
-struct RunningLoad {
-    digest: Digest,
-    stage: Rc<Cell<LoadStage>>,
-    result: Receiver<Result<LoadResult, Failure>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum LoadStage {
-    Reading,
-    AskingPeers,
-    Compiling,
-}
-
-impl ProgramLoader {
-    pub(crate) const fn is_idle(&self) -> bool {
-        self.loads.is_empty() && self.preloads.is_empty()
-    }
-
+impl CompilerState {
     pub(crate) fn visit_warnings(&self, visit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
-        if let CompilerState::Refused(why) = &self.compiler {
+        if let Self::Refused(why) = self {
             let text = format_args!("cannot load the compiler: {why}");
             visit("log", text);
         }
     }
-
-    fn preloads(&self) -> impl Iterator<Item = Rc<Preload>> {
-        self.preloads.iter().filter_map(Weak::upgrade)
-    }
-
-    fn deliver(
-        &self,
-        table: &mut ContainerTable,
-        digest: Digest,
-        result: &LoadResult,
-        cx: &mut KernelContext,
-    ) {
-        table.on_loaded(cx.now(), digest, result);
-        for preload in self.preloads().filter(|it| it.digest == digest) {
-            preload.result.get_or_init(|| result.clone());
-            cx.wake_all();
-        }
-    }
-
-    pub(super) fn stage(&self, digest: &Digest) -> Option<LoadStage> {
-        let load = self.loads.iter().find(|it| it.digest == *digest)?;
-        Some(load.stage.get())
-    }
-
-    pub(crate) fn is_compiling(&self, container: &Container) -> bool {
-        let stage = self.stage(&container.settings.digest);
-        container.is_awaiting_program() && stage.is_some_and(|it| it != LoadStage::Reading)
-    }
-
-    /// Returns whether a load has finished or a new one can start.
-    pub(crate) fn is_due(&self, table: &ContainerTable, cx: &KernelContext) -> bool {
-        self.loads.iter().any(|it| it.result.is_ready()) || self.next(table, cx).is_some()
-    }
-
-    /// Returns the digest of the next program to load, or `None` if no load can start now. No load starts until the
-    /// devices have started, and the node has located the files that come with the kernel, such as the compiler.
-    fn next(&self, table: &ContainerTable, cx: &KernelContext) -> Option<Digest> {
-        let waiting = table.all.iter().filter(|it| it.is_awaiting_program());
-        let wanted = self.preloads().filter(|it| it.result.get().is_none());
-        let digest = waiting
-            .map(|it| it.settings.digest)
-            .chain(wanted.map(|it| it.digest))
-            .find(|it| self.stage(it).is_none())?;
-
-        let has_room = self.loads.len() < LOADS_MAX
-            && self
-                .loads
-                .iter()
-                .all(|it| it.stage.get() != LoadStage::Reading);
-        let is_ready = cx.machine.are_devices_started() && !bundle::is_pending(cx);
-        if !has_room || !is_ready {
-            return None;
-        }
-        Some(digest)
-    }
-
-    pub(crate) fn step(&mut self, table: &mut ContainerTable, cx: &mut KernelContext) {
-        let now = cx.now();
-        self.preloads.retain(|it| it.strong_count() > 0);
-
-        if let Some(index) = self.loads.iter().position(|it| it.result.is_ready()) {
-            let load = self.loads.remove(index);
-            let mut result = match load.result.try_recv() {
-                Some(Ok(Ok(result))) => result,
-                _ => Err(CHECK_FAILED.into()),
-            };
-
-            if let Ok(program) = &result
-                && let Some(code) = program.code_digest()
-            {
-                let measured = cx.get_mut::<Security>().measure_program(now, "code", &code);
-                if let Err(error) = measured {
-                    result = Err(error.into());
-                }
-            }
-
-            self.deliver(table, load.digest, &result, cx);
-        } else if let Some(digest) = self.next(table, cx) {
-            let mut users = table.all.iter().filter(|it| it.settings.digest == digest);
-            let preloaded = self
-                .preloads()
-                .filter(|it| it.digest == digest)
-                .find_map(|it| it.result.get()?.clone().ok());
-            if let Some(program) = users.find_map(|it| it.program.clone()).or(preloaded) {
-                return self.deliver(table, digest, &Ok(program), cx);
-            }
-
-            let stage = Rc::new(Cell::new(LoadStage::Reading));
-            let load = Load {
-                digest,
-                stage: stage.clone(),
-            };
-
-            let result = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
-                Ok(load.run(&mut cx).await)
-            });
-            self.loads.push(RunningLoad {
-                digest,
-                stage,
-                result,
-            });
-        }
-    }
-}
-
-impl ContainerTable {
-    fn on_loaded(&mut self, now: Instant, digest: Digest, result: &LoadResult) {
-        for container in &mut self.all {
-            if container.settings.digest != digest || !container.is_awaiting_program() {
-                continue;
-            }
-            match result {
-                Ok(program) => container.program = Some(program.clone()),
-                Err(error) => container.finish_start(now, Err(error.clone())),
-            }
-        }
-    }
-}
-
-struct Load {
-    digest: Digest,
-    stage: Rc<Cell<LoadStage>>,
 }
 
 impl Load {
-    /// Chooses the runtime from the program's file, and loads the program for it.
-    async fn run(&self, cx: &mut TaskContext) -> LoadResult {
-        let size = cx.with(|kernel, _| kernel.get::<Containers>().programs.size(&self.digest));
-        if size.is_none_or(|it| it <= LinuxImage::FILE_BYTES_MAX) {
-            let file = self.read_module(cx).await?;
-            if let Some(image) = LinuxImage::decode(&file)
-                && image.digest() == self.digest
-            {
-                return Ok(Rc::new(image));
-            }
-        }
-        Ok(Rc::new(self.load_wasm(cx).await?))
-    }
-
-    async fn load_wasm(&self, cx: &mut TaskContext) -> Result<WasmProgram, ProgramError> {
+    pub(in crate::workloads::containers) async fn load_wasm(
+        &self,
+        cx: &mut TaskContext,
+    ) -> Result<WasmProgram, ProgramError> {
         // A node without a compiler of its own caches nothing. It may get code from a compile service, but that service
         // has its own cache.
         let compiler = cx.with(|kernel, _| bundle::trusted_digest(kernel, BundledFile::Compiler));
@@ -270,7 +71,7 @@ impl Load {
         let service = cx.with(|kernel, _| kernel.boot_view().config.compile_service);
         let mut problem = None;
         if let Some(service) = service {
-            let module = self.read_module(cx).await?;
+            let module = self.read_program(cx).await?;
             // Do not send the module to the compile service if it declares too many functions, types or other items.
             // Loading the machine code of such a module would exhaust this node's heap.
             let check = self.verified(module, |file| Ok(sections::check(file.bytes()).is_ok()));
@@ -354,7 +155,7 @@ impl Load {
     ) -> Result<WasmProgram, ProgramError> {
         let budget_bytes =
             cx.with(|kernel, _| kernel.get::<Containers>().table.load_budget_bytes(kernel));
-        let module = self.read_module(cx).await?;
+        let module = self.read_program(cx).await?;
         let spare_bytes = cx.with(|kernel, _| kernel.spare_heap_bytes());
         let budget_bytes = budget_bytes.saturating_sub(module.len()).min(spare_bytes);
 
@@ -370,30 +171,6 @@ impl Load {
             self.cache(cx, key, &program, code).await;
         }
         Ok(program)
-    }
-
-    async fn read_module(&self, cx: &mut TaskContext) -> Result<Vec<u8>, ProgramError> {
-        match crate::workloads::containers::images::program_files::read(
-            cx,
-            &self.digest,
-            PROGRAM_BYTES_MAX,
-        )
-        .await?
-        {
-            Some(module) => Ok(module),
-            None => {
-                // Somebody may have deleted the file. Take the program off the list of stored programs, so that the
-                // node fetches it again.
-                cx.with(|kernel, _| {
-                    kernel
-                        .get_mut::<Containers>()
-                        .programs
-                        .stored
-                        .remove(&self.digest)
-                });
-                Err("the image has not reached this node; try again, or pull it".into())
-            }
-        }
     }
 
     /// Returns a closure that checks `module` against the expected digest and then calls `work` on it. The closure
@@ -434,14 +211,7 @@ impl Load {
             code.extend(tag);
             Containers::make_room(cx, code.len()).await;
             let path = code_path_of(&self.digest);
-            if let Err(why) = crate::workloads::containers::images::program_files::write_file(
-                cx,
-                &self.digest,
-                &path,
-                &code,
-            )
-            .await
-            {
+            if let Err(why) = program_files::write_file(cx, &self.digest, &path, &code).await {
                 self.log(cx, Level::Warn, format_args!("not cached: {}", why.text));
             }
         }
@@ -459,7 +229,7 @@ impl Load {
 /// uses. The boot settings are in that log too, but they do not name a compiler that came with a RayOS update.
 async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError> {
     let is_installed = cx.with(|kernel, _| {
-        let state = &kernel.get::<Containers>().loader.compiler;
+        let state = &kernel.get::<Containers>().compiler;
         matches!(state, CompilerState::Installed)
     });
     if is_installed {
@@ -480,7 +250,7 @@ async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), Prog
         Ok(()) => CompilerState::Installed,
         Err(why) => CompilerState::Refused(why.clone()),
     };
-    cx.with(|kernel, _| kernel.get_mut::<Containers>().loader.compiler = state);
+    cx.with(|kernel, _| kernel.get_mut::<Containers>().compiler = state);
     result
 }
 

@@ -1,6 +1,6 @@
 //! The WebAssembly runtime: loads programs, and runs them in time slices.
 //!
-//! A `WasmProgram` is a WebAssembly module or component. `ProgramLoader` tries to get machine code for the program, and
+//! A `WasmProgram` is a WebAssembly module or component. `loader.rs` tries to get machine code for the program, and
 //! Wasmtime runs that code natively. If there is no machine code, wasmi interprets the module. Both engines run a
 //! program for one *slice*, a few milliseconds on a worker core, and then hand the program back to the kernel's control
 //! loop. Between two slices, a program can also migrate to another node.
@@ -15,7 +15,7 @@ mod footprint;
 pub mod handler;
 mod interpreted;
 mod links;
-pub(crate) mod loader;
+pub(super) mod loader;
 pub mod migration;
 #[cfg(target_os = "none")]
 mod native;

@@ -10,12 +10,13 @@
 //! attacker who can write to one node's disk cannot make other nodes run forged code.
 
 use super::disk_key::cache_key;
-use super::loader::{FOREIGN_CODE, LoadStage, read_cached};
+use super::loader::{FOREIGN_CODE, read_cached};
 use super::program::WasmProgram;
 use crate::cluster::Cluster;
 use crate::cluster::fetch::{Download, Fetch, FetchRequest, FileHeader, Upload};
 use crate::storage::bundle;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::loader::LoadStage;
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::loading::{code_bytes_max, run_job};
 use alloc::vec::Vec;
