@@ -23,7 +23,7 @@ use crate::storage::commands::files::access_file;
 use crate::storage::volume_client::change_distributed;
 use crate::subsystem::{ChangeError, ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::images::backup::PinnedLayer;
-use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
 use crate::workloads::containers::{Containers, keep_run_count};
 use crate::workloads::volumes::directory::sync::unsynced_note;
 use crate::workloads::volumes::release_volumes;
@@ -774,11 +774,9 @@ fn resources_by_node(config: &Configuration) -> SortedMap<u8, Vec<String>> {
             add(node, format!("service {}", key.name));
         }
     }
-    for (name, service) in ServiceResource::all(config, Binding::Cluster) {
-        if let Ok(definition) = service.definition(config, Binding::Cluster, name)
-            && let Some(node) = definition.needs.node
-        {
-            add(node, format!("service {name}"));
+    for service in ServiceDefinition::all(config, Binding::Cluster) {
+        if let Some(node) = service.needs.node {
+            add(node, format!("service {}", service.settings.name));
         }
     }
     for (name, target) in config.all::<BackupTarget>() {

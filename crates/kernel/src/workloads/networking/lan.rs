@@ -5,7 +5,7 @@
 use crate::security::users::User;
 use crate::subsystem::*;
 use crate::workloads::containers::ContainerSettings;
-use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -64,27 +64,21 @@ fn set_grant(call: &Call, cx: &mut KernelContext, may_use_lan: bool) -> CommandR
 pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut earlier = Vec::<ContainerSettings>::new();
     for binding in [Binding::Cluster, Binding::Node] {
-        for (name, resource) in ServiceResource::all(config, binding) {
-            if resource.spec.network.lan.is_none() {
-                continue;
-            }
-            let Ok(definition) = resource.definition(config, binding, name) else {
-                continue;
-            };
-            let service = definition.settings;
-
+        for service in
+            ServiceDefinition::all_where(config, binding, |it| it.spec.network.lan.is_some())
+        {
+            let key = ServiceResource::key(config, binding, &service.settings.name);
             let mut why = None;
-            if resource.replicas > 1 {
+            if service.replicas > Some(1) {
                 why = Some("a service with an address on the LAN has at most one replica".into());
-            } else if !resource.is_dormant() {
-                why = earlier.iter().find_map(|it| conflict(it, &service));
-                earlier.push(service);
+            } else if !service.is_dormant() {
+                why = earlier
+                    .iter()
+                    .find_map(|it| conflict(it, &service.settings));
+                earlier.push(service.settings);
             }
             if let Some(why) = why {
-                return Err(ResourceError::new(
-                    ServiceResource::key(config, binding, name),
-                    why,
-                ));
+                return Err(ResourceError::new(key, why));
             }
         }
     }

@@ -24,7 +24,7 @@ use crate::net::tls::NODE_TLS_PORT;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::service::{
-    ServiceResource, all_containers, runtime_of, settings_where,
+    ServiceDefinition, ServiceResource, all_containers, runtime_of,
 };
 use crate::workloads::demand::Demand;
 use alloc::format;
@@ -78,7 +78,7 @@ pub(crate) fn port_holders(
     config: &Configuration,
     binding: Binding,
 ) -> impl Iterator<Item = ContainerSettings> {
-    settings_where(config, binding, |it| !it.is_dormant())
+    ServiceDefinition::all_where(config, binding, |it| !it.is_dormant()).map(|it| it.settings)
 }
 
 /// Returns the words for this service in an error about a port conflict. Returns `None` for a Docker container, whose

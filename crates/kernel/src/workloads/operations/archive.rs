@@ -5,7 +5,7 @@ use crate::cluster::kv::TableUpdate;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::linux::copy::FileCopy;
-use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::service::ServiceDefinition;
 use crate::workloads::remote::{ContainerFrame, ContainerStream, unexpected_frame};
 use crate::workloads::schedule::changes::store;
 use crate::workloads::schedule::{Scheduler, inventory, node};
@@ -36,10 +36,8 @@ pub(super) async fn serve(
 
     settings.has_distributed_volumes = cx.with(|kernel, _| {
         let config = kernel.config.current();
-        let service = ServiceResource::get(config, view.binding(), &view.service);
-        let definition =
-            service.and_then(|it| it.definition(config, view.binding(), &view.service).ok());
-        definition.is_some_and(|it| it.needs.can_change_node())
+        let service = ServiceDefinition::get(config, view.binding(), &view.service);
+        matches!(service, Ok(Some(it)) if it.needs.can_change_node())
     });
     if settings.has_distributed_volumes && !settings.spec.mounts.volumes.is_empty() {
         // Catch up with the replicated store. With an outdated view of where replicas run, this node would take a

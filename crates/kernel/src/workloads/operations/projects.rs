@@ -13,7 +13,9 @@ use crate::storage::commands::volumes::FORCE;
 use crate::storage::volume_client::is_distributed;
 use crate::subsystem::*;
 use crate::workloads::containers::service::record::is_one_off;
-use crate::workloads::containers::service::{ServiceKind, ServiceResource, settings_of};
+use crate::workloads::containers::service::{
+    ServiceDefinition, ServiceKind, ServiceResource, settings_of,
+};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
     ContainerSettings, ProjectCatalog, ProjectVolume, Rehearsal, command_task, confirm,
@@ -571,10 +573,8 @@ impl Project {
     fn check_users(&self, cx: &KernelContext, volumes: &SortedSet<&str>) -> Result<(), Failure> {
         let config = cx.config.current();
         for binding in BINDINGS {
-            for (name, resource) in ServiceResource::all(config, binding) {
-                let Ok(definition) = resource.definition(config, binding, name) else {
-                    continue;
-                };
+            for definition in ServiceDefinition::all(config, binding) {
+                let name = definition.settings.name.as_str();
                 let mounts = &definition.settings.spec.mounts;
                 let mut mounted = mounts.volumes.iter().map(|it| it.volume.as_str());
                 let Some(volume) = mounted.find(|it| volumes.iter().any(|own| own == it)) else {

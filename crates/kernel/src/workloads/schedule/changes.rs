@@ -286,11 +286,8 @@ fn own_image(
     binding: Binding,
     settings: &ContainerSettings,
 ) -> Option<Image> {
-    let old = ServiceResource::get(config, binding, &settings.name)?;
-    let old = old
-        .definition(config, binding, &settings.name)
-        .ok()?
-        .settings;
+    let service = ServiceDefinition::get(config, binding, &settings.name).ok()??;
+    let old = service.settings;
     is_name_of(&settings.image, &old.image).then_some(Image {
         name: old.image,
         digest: old.digest,

@@ -60,10 +60,8 @@ impl Scheduler {
         }
 
         let bytes_max = options_bytes_max(cx);
-        for (name, service) in ServiceResource::all(config, Binding::Cluster) {
-            let Ok(definition) = service.definition(config, Binding::Cluster, name) else {
-                continue;
-            };
+        for definition in ServiceDefinition::all(config, Binding::Cluster) {
+            let name = definition.settings.name.as_str();
             let key = config.key(ServiceResource::KIND, name);
             let own = claims.entry(key).or_default();
             let template = definition.template(0);
@@ -79,7 +77,7 @@ impl Scheduler {
             if definition.is_exec_job() {
                 continue;
             }
-            if !service.is_dormant() {
+            if !definition.is_dormant() {
                 own.extend(ports::claims(&template, nodes.len(), cluster));
             }
 
@@ -91,11 +89,12 @@ impl Scheduler {
                 let stable = replica_demand(cx, stable);
                 replica = replica.combine(stable, usize::max);
             }
-            own.extend(replica.times(service.replicas).claims(cluster));
+            let total = replica.times(definition.replicas.unwrap_or_default());
+            own.extend(total.claims(cluster));
             // Only a service that is pinned with `--node` must fit on one particular node. The replicas of other
             // services may be placed anywhere.
             if let Some(node) = template.needs.node.filter(|it| nodes.contains_key(it)) {
-                own.extend(on_node(node, replica.times(service.replicas)));
+                own.extend(on_node(node, total));
             }
         }
     }
@@ -142,13 +141,10 @@ impl Scheduler {
 /// Returns the memory, real time and ports that each service bound to this node needs here.
 fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<ResourceKey, Demand> {
     let mut demands = SortedMap::new();
-    for (name, resource) in ServiceResource::all(config, Binding::Node) {
-        let Ok(ServiceDefinition {
-            settings, needs, ..
-        }) = resource.definition(config, Binding::Node, name)
-        else {
-            continue;
-        };
+    for definition in ServiceDefinition::all(config, Binding::Node) {
+        let settings = &definition.settings;
+        let needs = &definition.needs;
+        let name = settings.name.as_str();
         let key = ServiceResource::key(config, Binding::Node, name);
         let container = cx.get::<Containers>().table.get(name);
 
@@ -175,8 +171,8 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
         // A container that stays stopped claims no memory. The exception is a container that counts towards a user's
         // quota: it keeps its claim, so that it can start at any time. A change that starts the container or alters its
         // memory limit claims the full amount.
-        let stays_off =
-            config.raw(&key) == current.raw(&key) || (resource.replicas == 0 && keeps_limit);
+        let stays_off = config.raw(&key) == current.raw(&key)
+            || (definition.replicas == Some(0) && keeps_limit);
         if is_off && stays_off && is_uncharged(current, &key) {
             demand = Demand {
                 containers: 1,

@@ -45,8 +45,8 @@ use rayos_service_spec::network::PublishedPort;
 use rayos_service_spec::project::ProjectName;
 
 pub(super) fn project_of(config: &Configuration, service: &str) -> Option<String> {
-    let key = ServiceResource::key(config, Binding::Cluster, service);
-    project_name(&definition_at(config, &key).ok()??.settings)
+    let definition = ServiceDefinition::get(config, Binding::Cluster, service).ok()??;
+    project_name(&definition.settings)
 }
 
 pub(super) fn is_elastic_service(config: &Configuration, key: &ResourceKey) -> bool {
@@ -519,8 +519,5 @@ fn definition_at(
         None => Binding::Cluster,
     };
     let view = config.for_node(key.node.unwrap_or(0));
-    let resource = ServiceResource::get(&view, binding, &key.name);
-    resource
-        .map(|it| it.definition(&view, binding, &key.name))
-        .transpose()
+    ServiceDefinition::get(&view, binding, &key.name)
 }

@@ -120,9 +120,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     for (name, resource) in ServiceResource::all(config, binding) {
         let error = |why: Failure| service_error(config, binding, name, why);
         let definition = resource.definition(config, binding, name);
-        let mut definition =
-            definition.map_err(|why| at_invalid_key(error(why), &resource.spec))?;
-        definition.replicas = Some(resource.replicas);
+        let definition = definition.map_err(|why| at_invalid_key(error(why), &resource.spec))?;
         if let Some(job) = &definition.job {
             Job::new(job).map_err(|why| error(why.into()).at("cron"))?;
         }
@@ -173,12 +171,9 @@ fn check_addresses(
     definitions: &[ServiceDefinition],
 ) -> Result<(), ResourceError> {
     let mut scopes = Vec::new();
-    for ServiceDefinition {
-        settings, replicas, ..
-    } in definitions
-    {
-        let is_dormant = settings.is_retained && *replicas == Some(0);
-        let Some(own) = settings.peer_scope().filter(|_| !is_dormant) else {
+    for definition in definitions.iter().filter(|it| !it.is_dormant()) {
+        let settings = &definition.settings;
+        let Some(own) = settings.peer_scope() else {
             continue;
         };
 
@@ -415,19 +410,19 @@ fn read_jobs(
 ) -> (SortedMap<String, Job>, Vec<ContainerSettings>) {
     let mut job_settings = Vec::new();
     let mut jobs = SortedMap::new();
-    for (name, resource) in ServiceResource::all(config, Binding::Cluster) {
-        let Some(settings) = resource.kind.job() else {
-            continue;
-        };
-        // Skip a job with an invalid definition. `read_services` reports the error.
-        let Ok(definition) = resource.definition(config, Binding::Cluster, name) else {
+    // This skips a job with an invalid definition. `read_services` reports the error.
+    for definition in
+        ServiceDefinition::all_where(config, Binding::Cluster, |it| it.kind.job().is_some())
+    {
+        let name = definition.settings.name.as_str();
+        let Some(settings) = &definition.job else {
             continue;
         };
 
         match Job::new(settings) {
             Ok(mut job) => {
                 job.project = definition.settings.project().map(|it| it.as_str().into());
-                job.is_stopped = resource.replicas == 0;
+                job.is_stopped = definition.replicas == Some(0);
                 if let Some(service) = &settings.exec {
                     job.exec_services
                         .extend(compose_containers(names, service).cloned());

@@ -9,7 +9,7 @@
 
 use crate::workloads::containers::service::record::{Labels, compose_service};
 use crate::workloads::containers::service::settings::ContainerSettings;
-use crate::workloads::containers::service::{ServiceKind, ServiceResource};
+use crate::workloads::containers::service::{ServiceDefinition, ServiceKind, ServiceResource};
 use crate::workloads::name::Name;
 use alloc::format;
 use alloc::string::String;
@@ -100,10 +100,7 @@ impl ContainerSettings {
     }
 
     fn earlier_http_port(&self, config: &Configuration) -> Option<u16> {
-        let resource = config.get::<ServiceResource>(&self.name)?;
-        let definition = resource
-            .definition(config, Binding::Cluster, &self.name)
-            .ok()?;
+        let definition = ServiceDefinition::get(config, Binding::Cluster, &self.name).ok()??;
         let old = &definition.settings.spec.network;
         let port = old.http_port?;
 

@@ -280,7 +280,7 @@ impl ServiceResource {
         name: &str,
     ) -> Result<ServiceDefinition, Failure> {
         let of_image = |image: &str| self.image_definition(config, binding, name, image);
-        match (&self.kind, binding) {
+        let mut definition = match (&self.kind, binding) {
             (ServiceKind::Containers { image }, _) => of_image(image),
             (ServiceKind::Retained { image, record }, Binding::Cluster) => {
                 record.check()?;
@@ -310,7 +310,10 @@ impl ServiceResource {
             (ServiceKind::Machines(_) | ServiceKind::Unknown, Binding::Node) => {
                 Err("missing image".into())
             }
-        }
+        }?;
+
+        definition.replicas = Some(self.replicas);
+        Ok(definition)
     }
 
     fn image_definition(
@@ -412,7 +415,7 @@ fn check_machine_options<'a>(mut options: impl Iterator<Item = &'a str>) -> Resu
 #[derive(Clone)]
 pub(crate) struct ServiceDefinition {
     pub settings: ContainerSettings,
-    /// The desired number of replicas. `None` keeps the current number.
+    /// The desired number of replicas. `None`, which only a command's definition has, keeps the current number.
     pub replicas: Option<usize>,
     pub needs: Requirements,
     /// Set for a service of virtual machines. Of `settings`, such a service uses only the name, the image and the
@@ -426,6 +429,33 @@ pub(crate) struct ServiceDefinition {
 }
 
 impl ServiceDefinition {
+    /// Returns the service with this name, if there is one. Fails if it is invalid.
+    pub(crate) fn get(
+        config: &Configuration,
+        binding: Binding,
+        name: &str,
+    ) -> Result<Option<Self>, Failure> {
+        let stored = DecodedService::get(config, binding, name);
+        let definition = stored.map(|it| it.resource.definition(config, binding, name));
+        definition.transpose()
+    }
+
+    /// Returns the valid services.
+    pub(crate) fn all(config: &Configuration, binding: Binding) -> impl Iterator<Item = Self> {
+        Self::all_where(config, binding, |_| true)
+    }
+
+    /// Returns the valid services that `is_wanted` selects. It spends no time on the others.
+    pub(crate) fn all_where(
+        config: &Configuration,
+        binding: Binding,
+        is_wanted: fn(&ServiceResource) -> bool,
+    ) -> impl Iterator<Item = Self> {
+        let services = DecodedService::all(config, binding);
+        let wanted = services.filter(move |(_, it)| is_wanted(&it.resource));
+        wanted.filter_map(move |(name, it)| it.resource.definition(config, binding, name).ok())
+    }
+
     /// Parses the options of `schedule run`.
     pub(crate) fn parse(binding: Binding, image: &str, words: &[&str]) -> Result<Self, Failure> {
         Self::from_line(binding, image, CommandLine::split(words))
@@ -553,6 +583,11 @@ impl ServiceDefinition {
     /// replicas, and its settings only describe the command.
     pub(crate) fn is_exec_job(&self) -> bool {
         self.job.as_ref().is_some_and(|it| it.exec.is_some())
+    }
+
+    /// See `ServiceResource::is_dormant`.
+    pub(crate) fn is_dormant(&self) -> bool {
+        self.settings.is_retained && self.replicas == Some(0)
     }
 
     pub(super) fn update_volume_needs(&mut self) {
@@ -737,21 +772,7 @@ pub(crate) fn settings_of(
     config: &Configuration,
     binding: Binding,
 ) -> impl Iterator<Item = ContainerSettings> {
-    settings_where(config, binding, |_| true)
-}
-
-/// Returns the container settings of each service that `is_wanted` selects.
-pub(crate) fn settings_where(
-    config: &Configuration,
-    binding: Binding,
-    is_wanted: fn(&ServiceResource) -> bool,
-) -> impl Iterator<Item = ContainerSettings> {
-    let services = DecodedService::all(config, binding);
-    let wanted = services.filter(move |(_, it)| is_wanted(&it.resource));
-    wanted.filter_map(move |(name, it)| {
-        let definition = it.resource.definition(config, binding, name).ok()?;
-        Some(definition.settings)
-    })
+    ServiceDefinition::all(config, binding).map(|it| it.settings)
 }
 
 /// Returns the container settings of each service that is bound to a node, for all nodes.
@@ -770,7 +791,8 @@ pub(crate) fn all_services(config: &Configuration) -> impl Iterator<Item = Conta
 
 /// Returns the container settings of each service that the cluster schedules and that has at least one replica.
 pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
-    settings_where(config, Binding::Cluster, |it| it.replicas > 0)
+    ServiceDefinition::all_where(config, Binding::Cluster, |it| it.replicas > 0)
+        .map(|it| it.settings)
 }
 
 /// Returns the container port on which the scheduled service `name` takes requests (its `served_port`). `name` may also

@@ -10,7 +10,7 @@ use super::mount::{LINUX_PREFIX, PREFIX};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::service::record::{Labels, is_docker_name};
-use crate::workloads::containers::service::{ServiceResource, all_containers};
+use crate::workloads::containers::service::{ServiceDefinition, all_containers};
 use crate::workloads::containers::{ContainerSettings, Lookup};
 use crate::workloads::name::Name;
 use alloc::format;
@@ -178,10 +178,8 @@ pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
             entry.is_local |= is_local;
         }
     };
-    for (name, service) in ServiceResource::all(config, Binding::Cluster) {
-        if let Ok(definition) = service.definition(config, Binding::Cluster, name) {
-            add_user(&definition.settings, !definition.has_distributed_volumes());
-        }
+    for service in ServiceDefinition::all(config, Binding::Cluster) {
+        add_user(&service.settings, !service.has_distributed_volumes());
     }
     for settings in all_containers(config) {
         add_user(&settings, true);

@@ -111,8 +111,8 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             .next()
             .map_or(exec, String::as_str);
         let config = cx.config.current();
-        let target = ServiceResource::get(config, Binding::Cluster, service).ok_or(NO_SERVICE)?;
-        let target = target.definition(config, Binding::Cluster, service)?;
+        let target =
+            ServiceDefinition::get(config, Binding::Cluster, service)?.ok_or(NO_SERVICE)?;
         definition.settings.spec.project = target.settings.spec.project;
     } else {
         cx.authorize_scoped(

@@ -8,7 +8,7 @@
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::process::attach::{Attachment, ProcessEvent};
 use crate::workloads::containers::process::{self, OnDetach};
-use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::service::ServiceDefinition;
 use crate::workloads::containers::{ContainerState, Containers};
 use crate::workloads::schedule::Lookup;
 use crate::workloads::stdout::{OutputStream, log_time_ns};
@@ -161,8 +161,7 @@ fn start_command(
 ) -> Result<JobProcess, Failure> {
     let run = &active.run;
     let config = cx.config.current();
-    let resource = ServiceResource::get(config, Binding::Cluster, job).ok_or(NO_JOB)?;
-    let definition = resource.definition(config, Binding::Cluster, job)?;
+    let definition = ServiceDefinition::get(config, Binding::Cluster, job)?.ok_or(NO_JOB)?;
     let settings = definition.settings;
     let service = definition.job.and_then(|it| it.exec).ok_or(NO_JOB)?;
 
