@@ -3,7 +3,6 @@
 //! A port that the client names is never changed. If it is taken, the start of the container fails, as with Docker.
 
 use super::ports::reserved_for;
-use super::udp_ports;
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::service::{ServiceResource, all_containers};
@@ -175,14 +174,6 @@ impl PortTable {
     }
 
     fn is_free(&self, port: u16) -> bool {
-        self.reserved_for(port).is_none() && !self.used.contains(&port)
-    }
-
-    fn reserved_for(&self, port: u16) -> Option<&'static str> {
-        if self.is_udp {
-            udp_ports::reserved_for(port)
-        } else {
-            reserved_for(port)
-        }
+        reserved_for(port, self.is_udp).is_none() && !self.used.contains(&port)
     }
 }

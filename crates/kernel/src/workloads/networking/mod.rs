@@ -7,7 +7,6 @@ pub(crate) mod compose_ports;
 pub(crate) mod lan;
 pub(crate) mod networks;
 pub(crate) mod ports;
-pub(crate) mod udp_ports;
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;

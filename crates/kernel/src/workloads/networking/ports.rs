@@ -12,8 +12,8 @@
 //! Limits: `PUBLISHED_PORTS_MAX`, `BALANCED_PORTS_MAX`.
 //! Invariant: a port of the node's own servers, whether they run or not, is published only at the applications' address.
 
+use super::Lookup;
 use super::address::AddressResource;
-use super::{Lookup, udp_ports};
 use crate::cluster::kv::{REDIS_PORT, REDIS_TLS_PORT};
 use crate::cmdline::values::TestService;
 use crate::net::directory::{
@@ -23,9 +23,7 @@ use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::ContainerSettings;
-use crate::workloads::containers::service::{
-    ServiceDefinition, ServiceResource, all_containers, runtime_of,
-};
+use crate::workloads::containers::service::{ServiceDefinition, ServiceResource, all_containers};
 use crate::workloads::demand::Demand;
 use alloc::format;
 use alloc::string::String;
@@ -40,10 +38,10 @@ use rayos_fabric::containers::{
     ClusterRoutes, FixedSource, SourceRules, TUNNEL_PORT, replica_address,
 };
 use rayos_fabric::router::ipv4;
-use rayos_http::virtual_hosts::is_web_port;
+use rayos_http::virtual_hosts::{HTTPS_PORT, is_web_port};
 use rayos_planner::retained::project_of;
 use rayos_planner::state::{
-    Binding, MESH_PORTS, NodeNumber, PROXY_PORTS, Replica, ReplicaId, ScheduleState,
+    Binding, MESH_PORTS, NodeNumber, PROXY_PORTS, Replica, ReplicaId, Requirements, ScheduleState,
     ServiceTemplate, address_of, port_of, proxy_port_of, slot_of,
 };
 use rayos_planner::{BALANCED_PORTS_MAX, PUBLISHED_PORTS_MAX};
@@ -57,17 +55,22 @@ use rayos_transport::CLUSTER_PORT;
 /// IPv6 clients reach only the first ports of a Linux service, because each such port needs a load balancer.
 const BALANCED_LINUX_PORTS_MAX: usize = 4;
 
-/// Returns what a node needs this TCP port for.
-pub(crate) fn reserved_for(port: u16) -> Option<&'static str> {
-    match port {
-        22 => Some("SSH"),
-        80 | 443 | 9100 => Some("the API"),
-        2376 => Some("the Docker API"),
-        REDIS_PORT | REDIS_TLS_PORT => Some("the store"),
-        s3::PORT | s3::TLS_PORT => Some("S3"),
-        MESH_PORT | MESH_TLS_PORT => Some("the mesh"),
-        CLUSTER_PORT | NODE_TLS_PORT | TUNNEL_PORT => Some("the cluster"),
-        _ if MESH_PORTS.contains(&port) || PROXY_PORTS.contains(&port) => Some("replicas"),
+/// Returns what a node needs this port for. UDP port 53 is not reserved, so that a service may replace the cluster's
+/// name server.
+pub(crate) fn reserved_for(port: u16, is_udp: bool) -> Option<&'static str> {
+    match (port, is_udp) {
+        (22, false) => Some("SSH"),
+        (80 | 443 | 9100, false) => Some("the API"),
+        (2376, false) => Some("the Docker API"),
+        (REDIS_PORT | REDIS_TLS_PORT, false) => Some("the store"),
+        (s3::PORT | s3::TLS_PORT, false) => Some("S3"),
+        (MESH_PORT | MESH_TLS_PORT, false) => Some("the mesh"),
+        (68, true) => Some("DHCP"),
+        (HTTPS_PORT | MESH_TLS_PORT, true) => Some("HTTP/3"),
+        (4789 | 7078, true) => Some("virtual networks"),
+        (5353, true) => Some("mDNS"),
+        (CLUSTER_PORT | TUNNEL_PORT, _) | (NODE_TLS_PORT, false) => Some("the cluster"),
+        (_, false) if MESH_PORTS.contains(&port) || PROXY_PORTS.contains(&port) => Some("replicas"),
         _ if TestService::ALL.iter().any(|it| it.port() == port) => Some("net services"),
         _ => None,
     }
@@ -77,35 +80,31 @@ pub(crate) fn reserved_for(port: u16) -> Option<&'static str> {
 pub(crate) fn port_holders(
     config: &Configuration,
     binding: Binding,
-) -> impl Iterator<Item = ContainerSettings> {
-    ServiceDefinition::all_where(config, binding, |it| !it.is_dormant()).map(|it| it.settings)
+) -> impl Iterator<Item = ServiceDefinition> {
+    ServiceDefinition::all_where(config, binding, |it| !it.is_dormant())
 }
 
 /// Returns the words for this service in an error about a port conflict. Returns `None` for a Docker container, whose
 /// name must not be revealed, because the user who gets the error may be limited to another project.
-pub(super) fn user_name(service: &ContainerSettings) -> Option<String> {
+fn user_name(service: &ContainerSettings) -> Option<String> {
     (!service.is_retained).then(|| format!("service {}", service.name))
 }
 
-pub(super) fn conflict(user: Option<String>, service: &ContainerSettings, port: &str) -> String {
+fn conflict(user: Option<String>, service: &ContainerSettings, port: &str) -> String {
     match user.zip(user_name(service)) {
         Some((first, second)) => format!("{first} and {second} cannot both have port {port}"),
         None => format!("cannot publish {port}: port is already allocated"),
     }
 }
 
-pub(crate) fn is_routed(config: &Configuration, service: &ContainerSettings) -> bool {
-    runtime_of(config, service).features().is_routed
-}
-
-/// Returns why a scheduled service cannot publish a port that the nodes need for `purpose`, unless it can.
-pub(super) fn reserved_error(
+/// Returns why a service cannot publish a port that the nodes need for `purpose`, unless it can.
+fn reserved_error(
     config: &Configuration,
-    service: &ContainerSettings,
+    needs: &Requirements,
     port: &str,
     purpose: &str,
 ) -> Option<String> {
-    if !is_routed(config, service) {
+    if needs.binding == Binding::Node || !needs.features().is_routed {
         return Some(format!(
             "port {port} is reserved for {purpose}; publish another"
         ));
@@ -118,66 +117,90 @@ pub(super) fn reserved_error(
     })
 }
 
-/// Checks that nothing else uses a port that a scheduled service publishes.
+/// Checks that nothing else uses a port that a service publishes. `config` is the configuration as one node sees it.
 pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut services = Vec::from_iter(port_holders(config, Binding::Cluster));
+    let scheduled_count = services.len();
+    services.extend(port_holders(config, Binding::Node));
+    check_published(config, &services, true)?;
+
+    // A bound container finds out whether its TCP ports are free when it opens them.
+    services.truncate(scheduled_count);
     check_loopback_ports(config, &services)?;
-    services.retain(|it| it.spec.network.tcp_ports().next().is_some());
-    if services.is_empty() {
+    check_published(config, &services, false)
+}
+
+/// Checks the ports of one protocol that `services` publish.
+fn check_published(
+    config: &Configuration,
+    services: &[ServiceDefinition],
+    is_udp: bool,
+) -> Result<(), ResourceError> {
+    let mut published = Vec::new();
+    for service in services {
+        let ports = service.settings.spec.network.published(is_udp);
+        published.extend(ports.map(|it| (service, it.node)));
+    }
+    if published.is_empty() {
         return Ok(());
     }
 
     let mut users = SortedMap::<u16, Option<String>>::new();
-    for (name, balancer) in config.all::<BalancerResource>().filter(|(_, it)| !it.udp) {
+    for (name, balancer) in config
+        .all::<BalancerResource>()
+        .filter(|(_, it)| it.udp == is_udp)
+    {
         users.insert(balancer.port.get(), Some(format!("load balancer {name}")));
     }
-    for container in all_containers(config) {
-        for port in container.spec.network.tcp_ports() {
-            users.insert(port.node, Some(format!("container {}", container.name)));
+    if !is_udp {
+        for container in all_containers(config) {
+            for port in container.spec.network.tcp_ports() {
+                users.insert(port.node, Some(format!("container {}", container.name)));
+            }
         }
     }
 
-    let mut count = 0;
+    let suffix = if is_udp { "/udp" } else { "" };
     let mut balanced_count = 0;
-    for service in &services {
-        let name = service.name.as_str();
-        let is_routed = is_routed(config, service);
-        for port in service.spec.network.tcp_ports().map(|it| it.node) {
-            count += 1;
-            balanced_count += usize::from(!is_routed);
-            let reserved = reserved_for(port);
-            let why = if is_web_port(port) && !is_routed {
-                format!(
-                    "port {port} is shared; expose the HTTP port instead, then run: mesh routes add {name} --host HOST --to {name}"
-                )
-            } else if let Some(why) =
-                reserved.and_then(|it| reserved_error(config, service, &format!("{port}"), it))
-            {
-                why
-            } else if let Some(user) = users.insert(port, user_name(service)) {
-                conflict(user, service, &format!("{port}"))
-            } else if count > PUBLISHED_PORTS_MAX {
-                format!("too many published ports (at most {PUBLISHED_PORTS_MAX} in all)")
-            } else if balanced_count > BALANCED_PORTS_MAX {
-                format!(
-                    "too many published ports of WebAssembly services (at most {BALANCED_PORTS_MAX} in all)"
-                )
-            } else {
-                continue;
-            };
-            let error = config.error::<ServiceResource>(name, why);
-            return Err(error.at("network").at("port"));
-        }
+    for (index, (service, port)) in published.into_iter().enumerate() {
+        let settings = &service.settings;
+        let name = settings.name.as_str();
+        let text = format!("{port}{suffix}");
+        let is_balanced = !is_udp && !service.needs.features().is_routed;
+        balanced_count += usize::from(is_balanced);
+
+        let why = if is_balanced && is_web_port(port) {
+            format!(
+                "port {port} is shared; expose the HTTP port instead, then run: mesh routes add {name} --host HOST --to {name}"
+            )
+        } else if let Some(purpose) = reserved_for(port, is_udp)
+            && let Some(why) = reserved_error(config, &service.needs, &text, purpose)
+        {
+            why
+        } else if let Some(user) = users.insert(port, user_name(settings)) {
+            conflict(user, settings, &text)
+        } else if index >= PUBLISHED_PORTS_MAX {
+            let what = if is_udp { "UDP ports" } else { "ports" };
+            format!("too many published {what} (at most {PUBLISHED_PORTS_MAX} in all)")
+        } else if balanced_count > BALANCED_PORTS_MAX {
+            format!(
+                "too many published ports of WebAssembly services (at most {BALANCED_PORTS_MAX} in all)"
+            )
+        } else {
+            continue;
+        };
+        let key = ServiceResource::key(config, service.needs.binding, name);
+        return Err(ResourceError::new(key, why).at("network").at("port"));
     }
     Ok(())
 }
 
 fn check_loopback_ports(
     config: &Configuration,
-    services: &[ContainerSettings],
+    services: &[ServiceDefinition],
 ) -> Result<(), ResourceError> {
     let mut users = SortedMap::new();
-    for service in services {
+    for service in services.iter().map(|it| &it.settings) {
         for port in &service.spec.network.loopback_ports {
             let why = if let Some(user) = users.insert((port.is_udp, port.node), user_name(service))
             {
@@ -222,6 +245,12 @@ pub(in crate::workloads) fn claims(
     claims
 }
 
+/// Returns how much a service's published UDP ports count towards `PUBLISHED_PORTS_MAX`, if it has any.
+pub(crate) fn udp_claim(service: &ContainerSettings) -> Option<Claim> {
+    let count = service.spec.network.udp_ports().count();
+    (count > 0).then(|| Claim::new("published UDP ports", PUBLISHED_PORTS_MAX, count))
+}
+
 /// Returns the published TCP ports of a service that should have a load balancer.
 ///
 /// `ports` must be in order. A node that joins the cluster brings its own configuration entries, which have not passed
@@ -237,7 +266,7 @@ fn balanced_ports<'a>(
     };
     ports
         .copied()
-        .filter(|it| reserved_for(*it).is_none())
+        .filter(|it| reserved_for(*it, false).is_none())
         .take(count_max)
 }
 
@@ -459,17 +488,12 @@ fn container_routes(
         }
         for (protocol, ports) in [(TCP, &template.ports), (UDP, &template.udp_ports)] {
             for &port in ports.keys() {
-                let reserved = if protocol == TCP {
-                    reserved_for(port)
-                } else {
-                    udp_ports::reserved_for(port)
-                };
                 let is_taken = protocol == TCP
                     && entries
                         .published
                         .get(&port)
                         .is_some_and(|it| it.service != *name);
-                let table = if reserved.is_some() {
+                let table = if reserved_for(port, protocol == UDP).is_some() {
                     &mut application_ports
                 } else {
                     &mut published

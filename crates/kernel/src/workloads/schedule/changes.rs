@@ -222,8 +222,8 @@ pub(crate) async fn prepare(
 
     let image = containers::images::defaults::read(cx, definition.settings.digest).await?;
     containers::volumes::anonymous::mount_or_warn(cx, definition, &image)?;
-    warn_of_ipv6(cx, definition);
     definition.adopt_defaults_of(Some(&image));
+    warn_of_ipv6(cx, definition);
     if definition.needs.features().has_elastic_memory && definition.has_quota {
         let settings = &definition.settings;
         for warning in settings.quota_warnings(definition.has_default_memory) {
@@ -251,10 +251,9 @@ pub(crate) async fn prepare(
 
 /// Prints the published ports that IPv6 clients cannot reach.
 fn warn_of_ipv6(cx: &mut TaskContext, definition: &ServiceDefinition) {
-    let settings = &definition.settings;
-    let network = &settings.spec.network;
+    let network = &definition.settings.spec.network;
     let warning = cx.with(|kernel, _| match definition.needs.binding {
-        Binding::Cluster if ports::is_routed(kernel.config.current(), settings) => {
+        Binding::Cluster if definition.needs.features().is_routed => {
             ports::ipv6_warning(kernel, &network.ports)
         }
         _ => ipv4_only_warning(network.udp_ports()),

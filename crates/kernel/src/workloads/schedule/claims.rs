@@ -16,7 +16,7 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
 use crate::workloads::containers::{CONTAINERS_MAX, Containers};
 use crate::workloads::demand::{Demand, is_uncharged};
-use crate::workloads::networking::{ports, udp_ports};
+use crate::workloads::networking::ports;
 use crate::workloads::vm::{GUESTS_MAX, Guests};
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
@@ -52,9 +52,9 @@ impl Scheduler {
         }
 
         for binding in [Binding::Cluster, Binding::Node] {
-            for settings in ports::port_holders(config, binding) {
+            for ServiceDefinition { settings, .. } in ports::port_holders(config, binding) {
                 let key = ServiceResource::key(config, binding, &settings.name);
-                let claim = udp_ports::claim(settings.spec.network.udp_ports().count());
+                let claim = ports::udp_claim(&settings);
                 claims.entry(key).or_default().extend(claim);
             }
         }

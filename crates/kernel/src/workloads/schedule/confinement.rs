@@ -24,9 +24,9 @@ use crate::workloads::containers::service::{
 use crate::workloads::containers::shared_paths::SharedPath;
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{ContainerSettings, ImageResource};
+use crate::workloads::networking::Networking;
 use crate::workloads::networking::networks::HOST_NETWORK;
 use crate::workloads::networking::ports::{self, container_names};
-use crate::workloads::networking::{Networking, udp_ports};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::LazyCell;
@@ -496,11 +496,7 @@ fn excess_options(
 
     // A service on port 443 of the applications' address would receive the requests for all applications.
     for port in &network.ports {
-        let reserved = if port.is_udp {
-            udp_ports::reserved_for(port.node)
-        } else {
-            ports::reserved_for(port.node)
-        };
+        let reserved = ports::reserved_for(port.node, port.is_udp);
         require(reserved.is_none(), "--port", port);
     }
     excess

@@ -26,7 +26,7 @@ use crate::workloads::containers::{
 use crate::workloads::networking::Networking;
 use crate::workloads::networking::address::AddressResource;
 use crate::workloads::networking::ports::{self, NamesByService, compose_containers};
-use crate::workloads::networking::{lan, networks, udp_ports};
+use crate::workloads::networking::{lan, networks};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -160,7 +160,6 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     networks::check(config)?;
     lan::check(config)?;
     shared_paths::check(config)?;
-    udp_ports::check(config)?;
     ports::check(config)
 }
 

@@ -686,12 +686,6 @@ impl ServiceDefinition {
     }
 }
 
-/// Returns the runtime of a service of containers.
-pub(crate) fn runtime_of(config: &Configuration, settings: &ContainerSettings) -> RuntimeKind {
-    let image = image_with_digest(config, settings.digest);
-    image.map_or_else(|| marked_runtime(settings), |it| it.runtime())
-}
-
 /// Returns the runtime of a service whose image is not listed, perhaps because its tag has moved. See `pin_reservation`.
 const fn marked_runtime(settings: &ContainerSettings) -> RuntimeKind {
     match settings.spec.resources.memory_reservation_bytes {
