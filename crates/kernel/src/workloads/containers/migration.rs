@@ -33,13 +33,13 @@ pub(crate) struct MigrationTicket {
 }
 
 pub(crate) struct ActiveMigration {
-    ticket: MigrationTicket,
+    pub ticket: MigrationTicket,
     stage: Stage,
 }
 
 enum Stage {
     Moving(Box<dyn Migration>),
-    RemovingPlaceholders(MigrationOutcome),
+    /// The outcome is final, but placeholders may remain.
     Over(MigrationOutcome),
 }
 
@@ -58,31 +58,17 @@ impl ActiveMigration {
         Ok(Self { ticket, stage })
     }
 
-    pub(crate) const fn ticket(&self) -> &MigrationTicket {
-        &self.ticket
-    }
-
-    pub(crate) fn cancel(&mut self, why: String) {
-        if let Stage::Moving(migration) = &mut self.stage {
-            migration.cancel(why);
-        }
-    }
-
-    pub(crate) fn on_peer_ready(&mut self) {
-        if let Stage::Moving(migration) = &mut self.stage {
-            migration.on_peer_ready();
-        }
-    }
-
-    pub(crate) fn on_lease_lost(&mut self) {
-        if let Stage::Moving(migration) = &mut self.stage {
-            migration.on_lease_lost();
+    /// Returns the runtime's side of the migration, until the outcome is final.
+    pub(crate) fn moving(&mut self) -> Option<&mut dyn Migration> {
+        match &mut self.stage {
+            Stage::Moving(migration) => Some(&mut **migration),
+            Stage::Over(_) => None,
         }
     }
 
     /// Advances the migration. Call after starting programs and before running their slices.
     pub(super) fn step(&mut self, table: &mut ContainerTable, cx: &mut KernelContext) {
-        if let Stage::Moving(migration) = &mut self.stage
+        if let Some(migration) = self.moving()
             && let Some(outcome) = migration.step(table, cx)
         {
             for name in &self.ticket.names {
@@ -92,38 +78,32 @@ impl ActiveMigration {
                     _ => {}
                 }
             }
-            self.stage = Stage::RemovingPlaceholders(outcome);
+            self.stage = Stage::Over(outcome);
         }
 
         if !self.ticket.is_source && matches!(self.stage, Stage::Moving(_)) {
             return;
         }
-        let mut are_removed = true;
         for name in &self.ticket.names {
-            are_removed &= table.maybe_remove_placeholder(cx.now(), name);
-        }
-        if are_removed && let Stage::RemovingPlaceholders(outcome) = &self.stage {
-            self.stage = Stage::Over(outcome.clone());
+            table.remove_placeholder(cx.now(), name);
         }
     }
 }
 
 impl ContainerTable {
-    /// Stops the placeholder `name`, and removes it once it has ended. Returns whether there is none now.
-    fn maybe_remove_placeholder(&mut self, now: Instant, name: &str) -> bool {
+    /// Stops the placeholder `name`, and removes it once it has ended.
+    fn remove_placeholder(&mut self, now: Instant, name: &str) {
         let Some(container) = self.workload_mut(name).filter(|it| it.is_placeholder()) else {
-            return true;
+            return;
         };
 
         // The program goes on running on the other node, so nothing more of this copy belongs in the log.
         container.stdout.log = None;
         // Ignore the error, because the placeholder may have ended already.
         let _ = container.stop(now);
-        let is_at_rest = container.is_at_rest() && container.unreported_exit.is_none();
-        if is_at_rest {
+        if container.is_at_rest() && container.unreported_exit.is_none() {
             self.remove_workload(name);
         }
-        is_at_rest
     }
 }
 
@@ -143,9 +123,16 @@ impl Containers {
     }
 
     pub(crate) fn take_migration_outcome(&mut self) -> Option<MigrationOutcome> {
-        let Stage::Over(outcome) = &self.migration.as_ref()?.stage else {
+        let active = self.migration.as_ref()?;
+        let Stage::Over(outcome) = &active.stage else {
             return None;
         };
+        let names = &active.ticket.names;
+        let mut placeholders = self.table.all.iter().filter(|it| it.is_placeholder());
+        if placeholders.any(|own| names.iter().any(|it| own.settings.name == **it)) {
+            return None;
+        }
+
         let outcome = outcome.clone();
         self.migration = None;
         Some(outcome)

@@ -193,7 +193,7 @@ pub(super) const UP: Condition = Condition::Up {
 };
 
 /// One node's side of a migration.
-pub(super) trait Migration {
+pub(crate) trait Migration {
     /// Advances the migration, and returns its outcome once that is final.
     fn step(
         &mut self,

@@ -412,18 +412,19 @@ impl WorkloadMigration for Mover<'_> {
     }
 
     fn cancel(&mut self, why: String) {
-        if let Some(migration) = &mut self.containers.migration {
+        if let Some(active) = &mut self.containers.migration
+            && let Some(migration) = active.moving()
+        {
             migration.cancel(why);
         }
     }
 
     fn take_outcome(&mut self) -> Option<MigrationOutcome> {
-        let migration = self.containers.migration.as_mut()?;
-        let MigrationTicket {
-            number, other_node, ..
-        } = migration.ticket();
-        let peer = self.state.reports.get(other_node);
-        if peer.is_some_and(|it| it.migrations.contains_key(number)) {
+        let active = self.containers.migration.as_mut()?;
+        let peer = self.state.reports.get(&active.ticket.other_node);
+        if peer.is_some_and(|it| it.migrations.contains_key(&active.ticket.number))
+            && let Some(migration) = active.moving()
+        {
             migration.on_peer_ready();
         }
         self.containers.take_migration_outcome()

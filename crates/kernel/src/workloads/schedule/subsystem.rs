@@ -390,7 +390,10 @@ impl Scheduler {
 
         let has_lease = self.leases.is_held(now);
         let containers = cx.get_mut::<Containers>();
-        if !has_lease && let Some(migration) = &mut containers.migration {
+        if !has_lease
+            && let Some(active) = &mut containers.migration
+            && let Some(migration) = active.moving()
+        {
             migration.on_lease_lost();
         }
         let mut mover = Mover {
