@@ -1,4 +1,4 @@
-//! What belongs to a Compose project: its services, images and volumes.
+//! What belongs to a Compose project: its services and volumes.
 //!
 //! A volume can outlast the services that mount it, for example after `docker compose down`. Two things can then still
 //! tie it to its project: its `VolumeResource`, the configuration entry for a volume that a Docker client has created,
@@ -10,7 +10,6 @@
 
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::images::Image;
 use crate::workloads::containers::service::resource::node_views;
 use crate::workloads::containers::service::{ServiceResource, settings_of};
 use crate::workloads::containers::volumes::catalog::{VolumeResource, key_of_storage};
@@ -47,9 +46,6 @@ pub(crate) struct ConfiguredService {
 pub(crate) struct ProjectContents<'a> {
     /// The project's services, whether the cluster schedules them or they are bound to one node.
     pub services: Vec<&'a ConfiguredService>,
-    /// The images that the services run. Each has the digest that its service uses, even if the image's name has since
-    /// been given to a newer image.
-    pub images: Vec<Image>,
     /// Ordered by key.
     pub volumes: Vec<ProjectVolume>,
 }
@@ -131,17 +127,9 @@ impl ProjectCatalog {
         let mut services = Vec::from_iter(&self.services);
         services.retain(|it| it.settings.project() == Some(project));
 
-        let mut images = Vec::new();
         let mut mounted = SortedSet::new();
         let mut external = SortedSet::new();
         for ConfiguredService { settings, .. } in &services {
-            // Skip a service without an image. That is a job that runs its command in another service's container.
-            if !settings.image.is_empty() {
-                images.push(Image {
-                    name: settings.image.clone(),
-                    digest: settings.digest,
-                });
-            }
             for mount in &settings.spec.mounts.volumes {
                 mounted.insert(mount.volume.as_str());
                 if mount.is_external {
@@ -181,11 +169,7 @@ impl ProjectCatalog {
             });
         }
 
-        ProjectContents {
-            services,
-            images,
-            volumes,
-        }
+        ProjectContents { services, volumes }
     }
 
     /// Whether a volume's name is enough to assign the volume to the project. That is so for the names that RayOS

@@ -4,7 +4,6 @@ use super::catalog::VolumeResource;
 use super::initial_files::InitialFiles;
 use super::mount::storage_names;
 use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::containers::ProjectCatalog;
 use crate::workloads::containers::images::linux_image::LinuxImage;
 use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::network::peers::ConfinedProject;
@@ -12,6 +11,7 @@ use crate::workloads::containers::project::contents::{ConfiguredService, Project
 use crate::workloads::containers::project::rehearsal::{Rehearsal, RenamedProject};
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::{ContainerSettings, ProjectCatalog};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -148,13 +148,14 @@ impl ProjectParts {
             }
         }
 
-        for image in &contents.images {
-            self.programs.push(image.digest);
+        // A service without an image is a job that runs its command in another service's container.
+        let services = contents.services.iter().map(|it| &it.settings);
+        for ContainerSettings { image, digest, .. } in services.filter(|it| !it.image.is_empty()) {
+            self.programs.push(*digest);
             // Restore the image's name only if, in the backup, the name refers to the image file that the project uses.
             // If the name had been given to a newer file, it would refer to a file that is not restored.
-            if images::find(config, &image.name).is_some_and(|it| it.digest == image.digest) {
-                self.shared
-                    .push(config.key(ImageResource::KIND, &image.name));
+            if images::find(config, image).is_some_and(|it| it.digest == *digest) {
+                self.shared.push(config.key(ImageResource::KIND, image));
             }
         }
     }
