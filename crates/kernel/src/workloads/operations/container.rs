@@ -17,6 +17,7 @@ use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::images::defaults;
 pub(crate) use crate::workloads::containers::service::record::ContainerRecord;
+use crate::workloads::containers::service::record::service_with_container;
 use crate::workloads::containers::service::{
     ReplicaChange, ServiceDefinition, ServiceKind, ServiceResource,
 };
@@ -618,9 +619,7 @@ fn check_name_is_unlisted(cx: &mut TaskContext, name: &str) -> LifecycleResult {
 }
 
 fn check_name_is_free(config: &Configuration, name: &str) -> LifecycleResult {
-    let resources = ServiceResource::all(config, Binding::Cluster);
-    let mut records = resources.filter_map(|(_, it)| it.kind.into_record());
-    if records.any(|it| it.name == name) {
+    if service_with_container(config, name).is_some() {
         return Err(LifecycleError::NameInUse(name.into()));
     }
     Ok(())

@@ -9,8 +9,8 @@
 //! The scheduler replaces a container when its service's `ServiceTemplate` changes. The record is not part of that
 //! template, so changing the record never replaces the container.
 
+use super::DecodedService;
 use super::settings::ContainerSettings;
-use super::{DecodedService, ServiceResource};
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::name::{NAME_BYTES_MAX, Name};
@@ -137,19 +137,15 @@ pub(crate) fn service_with_container(config: &Configuration, name: &str) -> Opti
 /// container. Otherwise returns `name` unchanged.
 pub(crate) fn listed_name(cx: &KernelContext, name: &str) -> String {
     let table = &cx.get::<Containers>().table;
-    let has_name = |settings: &ContainerSettings| {
-        let resource =
-            ServiceResource::get(cx.config.current(), Binding::Cluster, settings.service());
-        resource
-            .and_then(|it| it.kind.into_record())
-            .is_some_and(|it| it.name == name)
-    };
+    if table.get(name).is_some() {
+        return name.into();
+    }
+
+    let service = service_with_container(cx.config.current(), name);
     let mut retained = table
         .replicas(Binding::Cluster)
         .filter(|it| it.settings.is_retained);
-    let found = table
-        .get(name)
-        .or_else(|| retained.find(|it| has_name(&it.settings)));
+    let found = retained.find(|it| Some(it.settings.service().as_str()) == service.as_deref());
     found.map_or(name, |it| it.settings.name.as_str()).into()
 }
 
