@@ -30,7 +30,7 @@ use rayos_base::subject::Subject;
 use rayos_config::Configuration;
 use rayos_fat::files::is_program_file;
 use rayos_planner::state::Binding;
-use rayos_reconciler::{Cleanup, PauseCause};
+use rayos_reconciler::Cleanup;
 use rayos_service_spec::network::ipv4_only_warning;
 use rayos_service_spec::options::{CommandLine, OptionSet};
 use rayos_service_spec::runtime::VolumeFormat;
@@ -540,8 +540,8 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn pause(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    container(call, cx)?.pause(PauseCause::User)?;
     let name = call.text(0).unwrap_or_default();
+    cx.get_mut::<Containers>().table.set_paused(name, true)?;
     report
         .text("")
         .line(format_args!("paused {name}"))
@@ -550,8 +550,8 @@ fn pause(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
 }
 
 fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    container(call, cx)?.lifecycle.resume()?;
     let name = call.text(0).unwrap_or_default();
+    cx.get_mut::<Containers>().table.set_paused(name, false)?;
     report.text("").line(format_args!("resumed {name}"));
     Ok(CommandOutcome::Done)
 }

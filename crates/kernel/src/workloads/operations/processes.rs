@@ -15,7 +15,6 @@ use alloc::vec::Vec;
 use rayos_base::time::Duration;
 use rayos_init_protocol::{SIGKILL, UsageSample, signal_exit_code};
 use rayos_monitoring::logs::{LogFrame, RecordKind};
-use rayos_reconciler::PauseCause;
 use rayos_service_spec::project::ProjectName;
 
 const START_SECONDS_MAX: u64 = 120;
@@ -75,19 +74,10 @@ pub(super) async fn serve(
         }
         ProcessRequest::Resize(size) => cx.with(|cx, _| process::resize(cx, name, size))?,
         ProcessRequest::Signal(signal) => cx.with(|cx, _| process::signal(cx, name, signal))?,
-        ProcessRequest::Pause => cx.with(|cx, _| {
-            cx.get_mut::<Containers>()
-                .table
-                .find(name)?
-                .pause(PauseCause::User)
-        })?,
-        ProcessRequest::Resume => cx.with(|cx, _| {
-            cx.get_mut::<Containers>()
-                .table
-                .find(name)?
-                .lifecycle
-                .resume()
-        })?,
+        ProcessRequest::Pause | ProcessRequest::Resume => {
+            let is_paused = matches!(request, ProcessRequest::Pause);
+            cx.with(|cx, _| cx.get_mut::<Containers>().table.set_paused(name, is_paused))?;
+        }
         ProcessRequest::Restart => restart(cx, replica).await?,
         ProcessRequest::Top => reply = ContainerFrame::Processes(process::top(cx, name).await?),
         ProcessRequest::HealthLog => {
