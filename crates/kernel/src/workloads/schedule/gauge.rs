@@ -1,7 +1,6 @@
 //! Measures what this node offers to the cluster, and what is in use.
 
-use super::Lookup;
-use super::subsystem::node;
+use super::{Lookup, node};
 use crate::storage::Storage;
 use crate::storage::bundle;
 use crate::subsystem::KernelContext;

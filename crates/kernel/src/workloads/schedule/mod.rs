@@ -42,6 +42,7 @@ mod view;
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::objects::ObjectStore;
+pub(crate) use crate::cluster::streams::local_node as node;
 use crate::net::Network;
 use crate::storage::Storage;
 use crate::subsystem::uses;
@@ -51,6 +52,6 @@ use crate::workloads::real_time::RealTime;
 use crate::workloads::vm::Guests;
 pub(crate) use cron::report_jobs;
 pub use subsystem::{ENTRY, Scheduler};
-pub(crate) use subsystem::{IDLE_ROUND, ROUND, RoundCursor, node, record_of_service};
+pub(crate) use subsystem::{IDLE_ROUND, ROUND, RoundCursor, record_of_service};
 
 uses!(Scheduler: Storage, Network, Cluster, Containers, Guests, RealTime, Database, ObjectStore, Networking);

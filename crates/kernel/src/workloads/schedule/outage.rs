@@ -3,7 +3,7 @@
 //! `rayos_planner::outage` decides which nodes are awaited. The scheduler, distributed storage and the store's shards
 //! all follow that one decision.
 
-use super::{Lookup, subsystem};
+use super::{Lookup, node};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::objects::ObjectStore;
@@ -58,7 +58,7 @@ impl OutageAgent {
             contact.reachable = joined.filter(|it| !suspected.contains(it)).collect();
         }
 
-        let own = subsystem::node(cx);
+        let own = node(cx);
         let mut voters = 0;
         let mut voters_up = 0;
         for (node, role) in cx.get::<Database>().member_roles() {

@@ -3,8 +3,7 @@
 //! These commands act only on this node's containers and virtual machines. If a user names a service, or a replica on
 //! another node, the error says which `schedule` command to use instead.
 
-use super::Lookup;
-use super::subsystem::node;
+use super::{Lookup, node};
 use crate::subsystem::{CommandRequest, KernelContext};
 use crate::workloads::containers::Containers;
 use crate::workloads::containers::service::record::listed_name;

@@ -25,7 +25,7 @@ use super::power::PowerStage;
 use super::reconciler::{Mover, ReconcileOutcome, ReconcileRound, savable_replicas};
 use super::resource::{self, ConfiguredService};
 use super::runs::{bound_runs, replica_runs};
-use super::{Lookup, confinement, referral};
+use super::{Lookup, confinement, node, referral};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
 use crate::cluster::objects::catalog_of;
@@ -55,8 +55,8 @@ use rayos_config::{Claims, Configuration, ResourceKey};
 use rayos_planner::lease::{HEARTBEAT_INTERVAL, NodeLeases};
 use rayos_planner::migrator::Migrator;
 use rayos_planner::state::{
-    self, Binding, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration,
-    ScheduleReader, ScheduleState,
+    self, Binding, MigrationOutcome, NodeReport, Plan, PlannedMigration, ScheduleReader,
+    ScheduleState,
 };
 use rayos_planner::update::UpdateTurn;
 use rayos_planner::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
@@ -224,11 +224,6 @@ enum Planning {
     Idle,
     Computing(Receiver<Option<Plan>>),
     Writing(Receiver<SystemResult>),
-}
-
-/// Returns this node's number. A machine that is not in a cluster counts as node 1.
-pub(crate) fn node(cx: &KernelContext) -> NodeNumber {
-    cx.get::<Cluster>().node_id().unwrap_or(1)
 }
 
 impl Scheduler {
