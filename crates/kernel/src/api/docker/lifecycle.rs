@@ -4,7 +4,7 @@ use super::caller::ApiCaller;
 use super::exchange::Exchange;
 use super::networking::reassign_ports;
 use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::operations::container::{self, LifecycleError, WaitCondition};
+use crate::workloads::operations::container::{self, OperationError, WaitCondition};
 use crate::workloads::remote::sizes::RootSizes;
 use crate::workloads::remote::{self, ContainerRequest, ProcessRequest, ReplicaRef};
 use crate::workloads::schedule::events::{Event, EventLog};
@@ -26,14 +26,14 @@ use serde_json::json;
 /// for the time in its `until` parameter.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-impl From<LifecycleError> for ApiError {
-    fn from(error: LifecycleError) -> Self {
+impl From<OperationError> for ApiError {
+    fn from(error: OperationError) -> Self {
         match error {
-            LifecycleError::Removed => Self::not_found("No such container: it has been removed"),
-            LifecycleError::NameInUse(name) => Self::conflict(format!(
+            OperationError::Removed => Self::not_found("No such container: it has been removed"),
+            OperationError::NameInUse(name) => Self::conflict(format!(
                 "Conflict. The container name \"/{name}\" is already in use; remove or rename that container"
             )),
-            LifecycleError::Failed(failure) => failure.into(),
+            OperationError::Failed(failure) => failure.into(),
         }
     }
 }
@@ -240,7 +240,7 @@ async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiE
                     deleted.push(view.id);
                     reclaimed_bytes = reclaimed_bytes.saturating_add(bytes);
                 }
-                Err(LifecycleError::Removed) => {}
+                Err(OperationError::Removed) => {}
                 Err(error) => return Err(error.into()),
             }
         }

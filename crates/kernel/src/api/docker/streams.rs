@@ -6,7 +6,7 @@ use super::relay::{Relay, RelayEnd};
 use crate::cluster::streams::member_nodes;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::logs::{LogClient, LogRead};
-use crate::workloads::operations::container::{self, LifecycleError, WaitCondition};
+use crate::workloads::operations::container::{self, OperationError, WaitCondition};
 use crate::workloads::operations::execs::{exec_node, new_exec_id};
 use crate::workloads::remote::{
     self, ContainerFrame, ContainerRequest, ContainerStream, ExecConfig, ExecKey, ExecRequest,
@@ -301,7 +301,7 @@ async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResul
         return Ok(());
     }
     match Box::pin(container::stop(cx, &change, &view, StopOptions::KILL)).await {
-        Err(LifecycleError::Failed(failure)) => Err(failure.into()),
+        Err(OperationError::Failed(failure)) => Err(failure.into()),
         _ => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! Commands that show or change single options of a service.
 
 use super::Lookup;
-use super::container::{self, LifecycleError};
+use super::container::{self, OperationError};
 use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
 use crate::workloads::containers::images::defaults;
@@ -165,7 +165,7 @@ fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         return command_task(async move |mut cx| {
             match container::restart(&mut cx, &change, &view, StopOptions::default()).await {
                 Ok(()) => cx.print_line(format_args!("restarted {}", view.service)),
-                Err(LifecycleError::Failed(failure)) => return Err(failure),
+                Err(OperationError::Failed(failure)) => return Err(failure),
                 Err(_) => return Err(NO_SERVICE.into()),
             }
             Ok(())

@@ -44,7 +44,8 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// capacities, which they begin to do only once the cluster has a service.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) enum LifecycleError {
+/// Why an operation on a container has failed.
+pub(crate) enum OperationError {
     /// The container has been removed meanwhile.
     Removed,
     /// Another container has this name.
@@ -52,13 +53,13 @@ pub(crate) enum LifecycleError {
     Failed(Failure),
 }
 
-impl From<Failure> for LifecycleError {
+impl From<Failure> for OperationError {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
     }
 }
 
-type LifecycleResult<T = ()> = Result<T, LifecycleError>;
+type OperationResult<T = ()> = Result<T, OperationError>;
 
 /// A callback that edits a container within the configuration change that stores it. It may be called several times,
 /// each time on a fresh copy.
@@ -91,7 +92,7 @@ pub(crate) async fn create(
     record: &ContainerRecord,
     settings: &ContainerSettings,
     edit: &mut ContainerEdit<'_>,
-) -> LifecycleResult<ContainerView> {
+) -> OperationResult<ContainerView> {
     record.check()?;
     check_cluster(cx).await?;
     if !settings.spec.mounts.volumes.is_empty() {
@@ -123,7 +124,7 @@ pub(crate) async fn update(
     change: &ConfigChange,
     view: &ContainerView,
     edit: &mut ContainerEdit<'_>,
-) -> LifecycleResult<ContainerView> {
+) -> OperationResult<ContainerView> {
     configure(cx, change, Binding::Cluster, &mut |config, _| {
         let (resource, mut record) = retained_resource(config, view)?;
         let mut old = resource.definition(config, Binding::Cluster, &view.service)?;
@@ -144,7 +145,7 @@ pub(crate) async fn rename(
     change: &ConfigChange,
     view: &ContainerView,
     name: &str,
-) -> LifecycleResult {
+) -> OperationResult {
     let name = name.trim_prefix('/');
     check_name_is_unlisted(cx, name)?;
 
@@ -180,7 +181,7 @@ pub(crate) async fn start(
     cx: &mut TaskContext,
     change: &ConfigChange,
     view: &ContainerView,
-) -> LifecycleResult {
+) -> OperationResult {
     let result = Box::pin(run(cx, change, view, None)).await;
     // If the start has failed, remove a container with `--rm` here, because its client waits for the removal. The
     // leader normally removes such a container, but it never learns of a start that was refused before it reached the
@@ -196,7 +197,7 @@ pub(crate) async fn restart(
     change: &ConfigChange,
     view: &ContainerView,
     options: StopOptions,
-) -> LifecycleResult {
+) -> OperationResult {
     Box::pin(run(cx, change, view, Some(options))).await
 }
 
@@ -206,7 +207,7 @@ async fn run(
     change: &ConfigChange,
     view: &ContainerView,
     restart: Option<StopOptions>,
-) -> LifecycleResult {
+) -> OperationResult {
     if view.kind != ContainerKind::Retained {
         return run_service(cx, change, view, restart).await;
     }
@@ -237,7 +238,7 @@ async fn run(
         return Ok(());
     };
     match stop(cx, change, view, StopOptions::KILL).await {
-        Err(LifecycleError::Failed(failure)) => Err(failure.into()),
+        Err(OperationError::Failed(failure)) => Err(failure.into()),
         _ => Err(Failure::from(format!("cannot start {}: {why}", view.name)).into()),
     }
 }
@@ -290,7 +291,7 @@ async fn run_service(
     change: &ConfigChange,
     view: &ContainerView,
     restart: Option<StopOptions>,
-) -> LifecycleResult {
+) -> OperationResult {
     let has_ended = view.is_enabled && view.status.state == RunState::Exited;
     if restart.is_some() || has_ended {
         stop(cx, change, view, restart.unwrap_or_default()).await?;
@@ -336,7 +337,7 @@ pub(crate) async fn stop(
     change: &ConfigChange,
     view: &ContainerView,
     options: StopOptions,
-) -> LifecycleResult {
+) -> OperationResult {
     // Make this change without the user's quota. A stop adds data to the service's entry in the configuration. That
     // must not fail because the quota is used up, and must not make this user the entry's owner.
     let mut change = change.clone();
@@ -371,7 +372,7 @@ pub(crate) async fn remove(
     change: &ConfigChange,
     view: &ContainerView,
     removes_volumes: bool,
-) -> LifecycleResult {
+) -> OperationResult {
     Box::pin(stop(cx, change, view, StopOptions::KILL)).await?;
     let edit = |resource: ServiceResource| match view.kind {
         ContainerKind::Replica(_) => resource.with_replica(view.number, ReplicaChange::Remove),
@@ -379,7 +380,7 @@ pub(crate) async fn remove(
     };
     match edit_resource(cx, change, view, &edit).await {
         // This is no error: the leader removes a container with `auto_remove` as soon as it has stopped.
-        Err(LifecycleError::Removed) => return Ok(()),
+        Err(OperationError::Removed) => return Ok(()),
         result => result?,
     }
     if removes_volumes || view.auto_remove {
@@ -398,7 +399,7 @@ pub(crate) async fn remove_duplicate(
     change: &ConfigChange,
     view: &ContainerView,
     survivor: &str,
-) -> LifecycleResult {
+) -> OperationResult {
     configure(cx, change, Binding::Cluster, &mut |config, _| {
         retained_resource(config, view)?;
         let has_survivor = ServiceResource::all(config, Binding::Cluster)
@@ -476,7 +477,7 @@ fn ended_containers(cx: &KernelContext) -> Vec<ContainerView> {
 
 /// Scales the services of Docker containers that have exited to 0 replicas. This frees the containers' ports, and the
 /// amounts that they count towards their owners' quotas.
-async fn release_ended(cx: &mut TaskContext) -> LifecycleResult {
+async fn release_ended(cx: &mut TaskContext) -> OperationResult {
     let ended = cx.with(|kernel, _| ended_containers(kernel));
     if ended.iter().all(|it| !it.is_enabled) {
         return Ok(());
@@ -495,13 +496,13 @@ async fn release_ended(cx: &mut TaskContext) -> LifecycleResult {
 
 /// Removes the ended containers that have `--rm`, and releases the ports of the other ended ones. The leader runs this,
 /// so it happens even if no client is connected.
-pub(super) async fn clean_up(cx: &mut TaskContext) -> LifecycleResult {
+pub(super) async fn clean_up(cx: &mut TaskContext) -> OperationResult {
     let change = ConfigChange::by_kernel("a container with --rm has ended");
     let ended = cx.with(|kernel, _| ended_containers(kernel));
     for view in ended.iter().filter(|it| it.auto_remove) {
         configure(cx, &change, Binding::Cluster, &mut |config, _| {
             if !is_unchanged(config, view) {
-                return Err(LifecycleError::Removed);
+                return Err(OperationError::Removed);
             }
             ServiceResource::remove(config, Binding::Cluster, &view.service);
             Ok(())
@@ -521,8 +522,8 @@ async fn configure(
     cx: &mut TaskContext,
     change: &ConfigChange,
     binding: Binding,
-    edit: &mut dyn FnMut(&mut Configuration, &ScheduleState) -> LifecycleResult,
-) -> LifecycleResult {
+    edit: &mut dyn FnMut(&mut Configuration, &ScheduleState) -> OperationResult,
+) -> OperationResult {
     let mut refusal = None;
     let mut edit = |config: &mut Configuration, state: &ScheduleState| {
         refusal = edit(config, state).err();
@@ -532,7 +533,7 @@ async fn configure(
         }
     };
     let result = Box::pin(commit(cx, change, binding, &mut edit)).await;
-    result.map_err(|failure| refusal.unwrap_or(LifecycleError::Failed(failure)))
+    result.map_err(|failure| refusal.unwrap_or(OperationError::Failed(failure)))
 }
 
 /// Replaces or deletes the configuration entry of a container's service, whether or not the container is retained.
@@ -541,7 +542,7 @@ async fn edit_resource(
     change: &ConfigChange,
     view: &ContainerView,
     edit: &dyn Fn(ServiceResource) -> Option<ServiceResource>,
-) -> LifecycleResult {
+) -> OperationResult {
     let own_node = cx.with(|kernel, _| kernel.config.current().node());
     let node = view.node.unwrap_or(own_node);
     // If the container belongs to another node, the change must go through the cluster's replicated configuration, even
@@ -565,19 +566,19 @@ async fn edit_resource(
 
 /// Returns the configuration entry of a container's service. Fails if the container is gone, even if another container
 /// has since got the service's name.
-fn resource_of(config: &Configuration, view: &ContainerView) -> LifecycleResult<ServiceResource> {
+fn resource_of(config: &Configuration, view: &ContainerView) -> OperationResult<ServiceResource> {
     let resource = ServiceResource::get(config, view.binding(), &view.service);
     let is_same = |resource: &ServiceResource| match resource.kind.record() {
         Some(record) => record.id == view.id,
         None => view.kind != ContainerKind::Retained,
     };
-    resource.filter(is_same).ok_or(LifecycleError::Removed)
+    resource.filter(is_same).ok_or(OperationError::Removed)
 }
 
 fn retained_resource(
     config: &Configuration,
     view: &ContainerView,
-) -> LifecycleResult<(ServiceResource, ContainerRecord)> {
+) -> OperationResult<(ServiceResource, ContainerRecord)> {
     if view.kind != ContainerKind::Retained {
         return Err(Failure::malformed(format_args!(
             "{} belongs to the service {}; change it with schedule set",
@@ -589,7 +590,7 @@ fn retained_resource(
     let record = resource
         .kind
         .record()
-        .ok_or(LifecycleError::Removed)?
+        .ok_or(OperationError::Removed)?
         .clone();
     Ok((resource, record))
 }
@@ -610,17 +611,17 @@ fn put(
     Ok(())
 }
 
-fn check_name_is_unlisted(cx: &mut TaskContext, name: &str) -> LifecycleResult {
+fn check_name_is_unlisted(cx: &mut TaskContext, name: &str) -> OperationResult {
     let has_name = |it: &ContainerView| it.kind != ContainerKind::Retained && it.name == name;
     if cx.with(|kernel, _| inventory::containers(kernel).any(has_name)) {
-        return Err(LifecycleError::NameInUse(name.into()));
+        return Err(OperationError::NameInUse(name.into()));
     }
     Ok(())
 }
 
-fn check_name_is_free(config: &Configuration, name: &str) -> LifecycleResult {
+fn check_name_is_free(config: &Configuration, name: &str) -> OperationResult {
     if service_with_container(config, name).is_some() {
-        return Err(LifecycleError::NameInUse(name.into()));
+        return Err(OperationError::NameInUse(name.into()));
     }
     Ok(())
 }
@@ -629,16 +630,16 @@ fn name_service(
     config: &Configuration,
     record: &ContainerRecord,
     settings: &mut ContainerSettings,
-) -> LifecycleResult {
+) -> OperationResult {
     let free = record
         .service_names(settings.project())
         .find(|it| !config.contains::<ServiceResource>(it));
-    settings.name = free.ok_or_else(|| LifecycleError::NameInUse(record.name.clone()))?;
+    settings.name = free.ok_or_else(|| OperationError::NameInUse(record.name.clone()))?;
     Ok(())
 }
 
 /// Waits until the container's node reports that it has seen the container's current settings, or that node is gone.
-async fn wait_for_node(cx: &mut TaskContext, id: &str) -> LifecycleResult<ContainerView> {
+async fn wait_for_node(cx: &mut TaskContext, id: &str) -> OperationResult<ContainerView> {
     let mut planned_in = None;
     watch(cx, &mut |kernel| {
         let Some(view) = inventory::get(kernel, id) else {
@@ -657,7 +658,7 @@ async fn wait_for_node(cx: &mut TaskContext, id: &str) -> LifecycleResult<Contai
     })
     .await?;
     let view = cx.with(|kernel, _| inventory::get(kernel, id).cloned());
-    view.ok_or(LifecycleError::Removed)
+    view.ok_or(OperationError::Removed)
 }
 
 /// Waits until `is_done` returns true. Fails if this node has had no lease from the cluster for `LEASE_TIMEOUT`.

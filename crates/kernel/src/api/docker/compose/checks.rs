@@ -9,7 +9,7 @@ use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::volumes::anonymous::unmounted_image_paths;
 use crate::workloads::networking::compose_ports::PortTable;
-use crate::workloads::operations::container::LifecycleError;
+use crate::workloads::operations::container::OperationError;
 use crate::workloads::schedule::inventory::{self, ContainerView};
 use alloc::boxed::Box;
 use alloc::format;
@@ -108,7 +108,7 @@ pub(super) async fn check_conflicts(
         for number in service.numbers(&members) {
             let name = service.request.container_name(number);
             if other_names.contains(&name) {
-                return Err(explain(LifecycleError::NameInUse(name).into()));
+                return Err(explain(OperationError::NameInUse(name).into()));
             }
         }
 
