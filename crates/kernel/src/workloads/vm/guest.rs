@@ -59,6 +59,8 @@ const CLEAR_DURATION: Duration = Duration::from_millis(50);
 pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for copying a VM. It is long enough to move gigabytes to a slow disk or over a slow network.
 pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The timeout of a background task that must not be cut short. It is longer than any command runs.
+pub(super) const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 /// The longest time between two checks of a condition that a task waits for. The awaited event normally wakes the
 /// control loop sooner, so this interval is only a fallback.
 pub(super) const SLOW_POLL: Duration = Duration::from_millis(20);

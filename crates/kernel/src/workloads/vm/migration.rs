@@ -13,12 +13,10 @@
 
 use super::commands::name_argument;
 use super::guest::{
-    COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, poll_guests, read_chunk, transfer,
-    with_guests,
+    COPY_TIMEOUT, NO_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, poll_guests,
+    read_chunk, transfer, with_guests,
 };
-use super::records::{
-    EMPTY_PAGE, PAGES_PER_TICK, VmManifest, VmRecord, VmRecordBuffer, VmRecordKind,
-};
+use super::records::{EMPTY_PAGE, PAGES_PER_TICK, VmManifest, VmRecordBuffer, VmRecordKind};
 use super::resources::VmConfig;
 use super::scheduled::{CopiedPart, MigrationProgress};
 use super::settings::VmSettings;
@@ -26,9 +24,7 @@ use super::zones::parse_rules;
 use super::{Guests, Lookup};
 use crate::cluster::Cluster;
 use crate::storage::Storage;
-use crate::storage::volume_client::{
-    self, CHUNK_BLOCKS, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
-};
+use crate::storage::volume_client::{self, CHUNK_BLOCKS, SizedVolume, VolumeTransfer, WRITE};
 use crate::subsystem::{
     Call, CommandOutcome, CommandResult, ConfigChange, KernelContext, TaskContext,
 };
@@ -47,7 +43,7 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_platform::memory::guest::{PAGE_BYTES, PageBatch};
+use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY, PAGE_BYTES, PageBatch};
 use rayos_socket::packet_buffer::VmFrame;
 use rayos_transport::bulk::{BulkService, BulkStreamId, BulkStreams};
 use rayos_vmm::devices::DiskAddress;
@@ -81,7 +77,7 @@ pub(crate) struct MigrationStats {
     pub downtime: Duration,
 }
 
-/// The stream of a migration that runs as a task. Dropping it closes the stream.
+/// The stream of a migration. Dropping it closes the stream.
 pub(super) struct MigrationStream {
     pub id: BulkStreamId,
     _open: Receiver<()>,
@@ -90,7 +86,7 @@ pub(super) struct MigrationStream {
 impl MigrationStream {
     pub(super) fn new(cx: &mut KernelContext, id: BulkStreamId) -> Self {
         let (sender, open) = channel();
-        cx.get_mut::<Guests>().outgoing.push((id, sender));
+        cx.get_mut::<Guests>().streams.push((id, sender));
         Self { id, _open: open }
     }
 }
@@ -100,12 +96,12 @@ const fn disk_number(index: usize, chunk: u64) -> u64 {
     (index as u64) << CHUNK_BITS | chunk
 }
 
-pub(super) const fn split_disk_number(number: u64) -> (usize, u64) {
+const fn split_disk_number(number: u64) -> (usize, u64) {
     ((number >> CHUNK_BITS) as usize, number % (1 << CHUNK_BITS))
 }
 
 /// Returns the write or discard that applies the `bytes` of a `Disk` record.
-pub(super) fn chunk_transfer(
+fn chunk_transfer(
     volume: SizedVolume,
     chunk: u64,
     bytes: &[u8],
@@ -125,7 +121,7 @@ pub(super) fn chunk_transfer(
 }
 
 /// Queues a frame that the source has forwarded to the VM `name`. `number` is that of the `Frame` record.
-pub(super) fn queue_frame(
+fn queue_frame(
     guests: &mut Guests,
     name: &str,
     number: u64,
@@ -147,19 +143,6 @@ pub(super) fn queue_frame(
         });
     }
     Ok(())
-}
-
-/// Sends a record to the source. The write always fits into the stream's buffer, because the source waits for each
-/// answer before it asks for another.
-pub(super) fn answer(
-    cx: &mut KernelContext,
-    stream: BulkStreamId,
-    kind: VmRecordKind,
-    text: &str,
-) -> Result<usize, Failure> {
-    let mut answer = VmRecordBuffer::default();
-    answer.put_record(kind, 0, text.as_bytes());
-    Ok(bulk_streams(cx)?.write(stream, &answer.bytes)?)
 }
 
 /// Returns the chunks of a local volume that have been written. A root disk is far larger than its contents.
@@ -571,35 +554,182 @@ impl OutgoingMigration {
     }
 }
 
-pub(super) struct IncomingMigration {
-    stream: BulkStreamId,
-    stage: Stage,
+pub(super) struct OwnedRecord {
+    pub kind: VmRecordKind,
+    pub number: u64,
+    pub bytes: Vec<u8>,
+}
+
+/// The destination's end of a migration's stream, for any kind of VM.
+pub(super) struct MigrationReceiver {
+    stream: MigrationStream,
     records: VmRecordBuffer,
-    creation: Option<Receiver<Result<(), VolumeError>>>,
-    /// The volume created for the incoming VM. It is deleted if the stream ends before the VM is complete.
-    volume: Option<VolumeName>,
-    transfer: Option<Receiver<VolumeTransferResult>>,
-    /// The handle of the incoming VM's volume. It is opened once, and used for all writes and flushes. A remount of the
-    /// storage pool may lose earlier writes, but it also invalidates this handle. So the migration fails instead of
-    /// continuing with a damaged disk.
-    written: Option<SizedVolume>,
-    is_flushed: bool,
-    is_ack_due: bool,
+    /// The volumes of the disks that are copied. Each is opened only once. A remount of the storage pool may lose
+    /// earlier writes, but it also invalidates these handles. So the migration fails instead of continuing with a
+    /// damaged disk.
+    pub disks: Vec<SizedVolume>,
+    /// The indices of the `disks` that have been written since their last flush.
+    unflushed: Vec<usize>,
+    /// The space that the `disks` must leave free in the pool.
+    pool_reserve_bytes: u64,
 }
 
-#[derive(Default)]
-enum Stage {
-    #[default]
-    Opened,
-    Copying(Box<IncomingVm>),
-    Complete(VolumeName),
-    Committed(VolumeName),
+impl MigrationReceiver {
+    pub(super) fn new(cx: &mut KernelContext, id: BulkStreamId, pool_reserve_bytes: u64) -> Self {
+        Self {
+            stream: MigrationStream::new(cx, id),
+            records: VmRecordBuffer::default(),
+            disks: Vec::new(),
+            unflushed: Vec::new(),
+            pool_reserve_bytes,
+        }
+    }
+
+    /// Sends a record to the source. The write always fits into the stream's buffer, because the source waits for each
+    /// answer before it asks for another.
+    pub(super) fn answer(
+        &self,
+        cx: &mut KernelContext,
+        kind: VmRecordKind,
+        text: &str,
+    ) -> Result<usize, Failure> {
+        let mut answer = VmRecordBuffer::default();
+        answer.put_record(kind, 0, text.as_bytes());
+        Ok(bulk_streams(cx)?.write(self.stream.id, &answer.bytes)?)
+    }
+
+    pub(super) fn refuse(&self, cx: &mut KernelContext, reason: &str) {
+        // Ignore errors, because the stream itself may have failed.
+        let _ = self.answer(cx, VmRecordKind::Refused, reason);
+    }
+
+    pub(super) fn check_free_space(&self, cx: &KernelContext, bytes: u64) -> Result<(), Failure> {
+        let free_bytes = cx.get::<Storage>().volumes.writable_blocks() * BLOCK_BYTES as u64;
+        if free_bytes < bytes.saturating_add(self.pool_reserve_bytes) {
+            return Err(
+                "the pool has no room for the container's files; see storage status".into(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Writes all rounds to `memory` and to the `disks`, and returns the VM's saved state.
+    pub(super) async fn receive_rounds(
+        &mut self,
+        cx: &mut TaskContext,
+        memory: &mut GuestMemory,
+    ) -> Result<Vec<u8>, Failure> {
+        loop {
+            let record = self.next_record(cx, Some(&mut *memory)).await?;
+            match record.kind {
+                VmRecordKind::Disk => self.write_chunk(cx, &record).await?,
+                VmRecordKind::State => return Ok(record.bytes),
+                _ => return Err(STATE_DAMAGED.into()),
+            }
+        }
+    }
+
+    async fn write_chunk(
+        &mut self,
+        cx: &mut TaskContext,
+        record: &OwnedRecord,
+    ) -> Result<(), Failure> {
+        // The guest may have filled its disks since the migration began.
+        cx.with(|kernel, _| self.check_free_space(kernel, 0))?;
+
+        let (index, chunk) = split_disk_number(record.number);
+        let volume = *self.disks.get(index).ok_or(STATE_DAMAGED)?;
+        let request = chunk_transfer(volume, chunk, &record.bytes)?;
+        transfer(cx, request, &record.bytes).await?;
+        if !self.unflushed.contains(&index) {
+            self.unflushed.push(index);
+        }
+        Ok(())
+    }
+
+    /// Passes forwarded frames to the VM `name` until the `Commit` record arrives. Returns that record's number.
+    pub(super) async fn wait_for_commit(
+        &mut self,
+        cx: &mut TaskContext,
+        name: &str,
+    ) -> Result<u64, Failure> {
+        loop {
+            let record = self.next_record(cx, None).await?;
+            match record.kind {
+                VmRecordKind::Frame => with_guests(cx, |guests, _| {
+                    queue_frame(guests, name, record.number, &record.bytes)
+                })?,
+                VmRecordKind::Commit => return Ok(record.number),
+                _ => return Err(STATE_DAMAGED.into()),
+            }
+        }
+    }
+
+    /// Applies `Memory` and `Sync` records, and returns the first record of another kind.
+    pub(super) async fn next_record(
+        &mut self,
+        cx: &mut TaskContext,
+        mut memory: Option<&mut GuestMemory>,
+    ) -> Result<OwnedRecord, Failure> {
+        loop {
+            let read = poll_guests(cx, SLOW_POLL, |_, kernel| {
+                self.read(kernel, memory.as_deref_mut())
+            });
+            let record = read.await?;
+            if record.kind != VmRecordKind::Sync {
+                return Ok(record);
+            }
+
+            while let Some(index) = self.unflushed.pop() {
+                transfer(cx, VolumeTransfer::flush(self.disks[index].id), &[]).await?;
+            }
+            cx.with(|kernel, _| self.answer(kernel, VmRecordKind::Done, ""))?;
+        }
+    }
+
+    /// Writes the pages that have arrived to `memory`, up to the next record of another kind. The stream's receive
+    /// window bounds the work of one call.
+    fn read(
+        &mut self,
+        cx: &mut KernelContext,
+        mut memory: Option<&mut GuestMemory>,
+    ) -> Result<Option<OwnedRecord>, Failure> {
+        let mut buffer = [0; 8192];
+        loop {
+            match self.records.next_record()? {
+                Some((VmRecordKind::Memory, address, bytes)) => {
+                    let memory = memory.as_deref_mut().ok_or(STATE_DAMAGED)?;
+                    match memory.write(address, bytes) {
+                        Some(()) if !memory.must_wait() => {}
+                        _ if memory.is_elastic() => return Err(NO_MEMORY.into()),
+                        // All pages are reserved, so the address is wrong.
+                        _ => return Err(STATE_DAMAGED.into()),
+                    }
+                }
+                Some((kind, number, bytes)) => {
+                    return Ok(Some(OwnedRecord {
+                        kind,
+                        number,
+                        bytes: bytes.into(),
+                    }));
+                }
+                None => match bulk_streams(cx)?.read(self.stream.id, &mut buffer)? {
+                    0 => return Ok(None),
+                    count => self.records.feed(&buffer[..count]),
+                },
+            }
+        }
+    }
 }
 
-struct IncomingVm {
-    manifest: VmManifest,
-    settings: VmSettings,
-    parts: VmParts,
+/// How much of an incoming VM this node has.
+enum Arrival {
+    Nothing,
+    /// The volume that was created for the VM. It is deleted if the migration fails now.
+    Volume(VolumeName),
+    /// The whole VM of this name, paused.
+    Complete(String),
+    Committed,
 }
 
 impl Guests {
@@ -607,277 +737,144 @@ impl Guests {
         // While no migration is running, check for new incoming streams only when the control loop has just visited all
         // subsystems. It does so shortly after any event, so no stream is missed. Checking more often would be
         // wasteful, because each access to `Cluster` makes the control loop run that subsystem again.
-        if self.outgoing.is_empty() && self.incoming.is_empty() && !cx.is_end_of_round() {
+        if self.streams.is_empty() && !cx.is_end_of_round() {
             return;
         }
         let Ok(streams) = bulk_streams(cx) else {
             return;
         };
 
-        for (stream, _) in self.outgoing.extract_if(.., |(_, open)| open.is_closed()) {
+        for (stream, _) in self.streams.extract_if(.., |(_, open)| open.is_closed()) {
             streams.close(stream);
         }
-        while let Some(stream) = streams.accept(BulkService::Machines) {
-            self.incoming.push(IncomingMigration {
-                stream,
-                stage: Stage::Opened,
-                records: VmRecordBuffer::default(),
-                creation: None,
-                volume: None,
-                written: None,
-                transfer: None,
-                is_flushed: true,
-                is_ack_due: false,
-            });
-        }
-
-        let mut migrations = core::mem::take(&mut self.incoming);
-        migrations.retain_mut(|migration| {
-            let mut records = core::mem::take(&mut migration.records);
-            let result = migration.step(self, cx, &mut records);
-            migration.records = records;
-            if let Err(failure) = &result {
-                migration.end(self, cx, &failure.text);
-            }
-            result.is_ok()
-        });
-        self.incoming = migrations;
-    }
-}
-
-impl IncomingMigration {
-    /// Applies the records that have arrived. The work of one call is bounded, because the stream's receive window
-    /// limits how much data can be waiting.
-    fn step(
-        &mut self,
-        guests: &mut Guests,
-        cx: &mut KernelContext,
-        records: &mut VmRecordBuffer,
-    ) -> Result<(), Failure> {
-        let mut bytes = [0; 8192];
-        while self.is_disk_ready(guests, cx)? {
-            if self.is_ack_due {
-                self.is_ack_due = false;
-                answer(cx, self.stream, VmRecordKind::Done, "")?;
-            }
-            match records.next_record()? {
-                Some(record) => self.on_record(guests, cx, record)?,
-                None => match bulk_streams(cx)?.read(self.stream, &mut bytes)? {
-                    0 => break,
-                    count => records.feed(&bytes[..count]),
-                },
-            }
-        }
-        Ok(())
-    }
-
-    fn is_disk_ready(
-        &mut self,
-        guests: &mut Guests,
-        cx: &mut KernelContext,
-    ) -> Result<bool, Failure> {
-        if let Some(created) = self.creation.as_ref().and_then(Receiver::try_recv) {
-            self.creation = None;
-            // If the volume could not be created, its name may belong to an existing volume. Forget the name, so that
-            // `end` does not delete that volume.
-            if let Err(error) = created? {
-                self.volume = None;
-                return Err(error.into());
-            }
-        }
-        if let Some(done) = self.transfer.as_ref().and_then(Receiver::try_recv) {
-            self.transfer = None;
-            done??;
-        }
-        Ok(self.creation.is_none()
-            && self.transfer.is_none()
-            && (self.volume.is_none() || guests.volume_client.has_capacity(cx)))
-    }
-
-    fn on_record(
-        &mut self,
-        guests: &mut Guests,
-        cx: &mut KernelContext,
-        (kind, number, bytes): VmRecord<'_>,
-    ) -> Result<(), Failure> {
-        match (kind, &mut self.stage) {
-            (VmRecordKind::Manifest, Stage::Opened) => {
-                self.begin(guests, cx, VmManifest::parse(number, bytes)?)?
-            }
-            (VmRecordKind::Memory, Stage::Copying(machine)) => machine
-                .parts
-                .board
-                .memory
-                .write(number, bytes)
-                .ok_or(STATE_DAMAGED)?,
-            (VmRecordKind::Disk, Stage::Copying(machine)) => {
-                let volume = match self.written {
-                    Some(volume) => volume,
-                    None => {
-                        volume_client::find(cx, VolumeOwner::Users, &machine.settings.spec.volume)?
-                    }
-                };
-                self.written = Some(volume);
-                let request = chunk_transfer(volume, number, bytes)?;
-                let fill = |into: &mut [u8]| into.copy_from_slice(bytes);
-                self.transfer = Some(guests.volume_client.submit(cx, request, fill));
-                self.is_flushed = false;
-            }
-            (VmRecordKind::Sync, _) => {
-                self.flush(guests, cx);
-                self.is_ack_due = true;
-            }
-            (VmRecordKind::State, Stage::Copying(_)) => self.finish(guests, cx, bytes)?,
-            (VmRecordKind::Frame, Stage::Complete(name) | Stage::Committed(name)) => {
-                queue_frame(guests, name, number, bytes)?;
-            }
-            (VmRecordKind::Commit, Stage::Complete(name)) => {
-                let settings = guests.get(name)?.settings.clone();
-                if let Some(has_arrived) = guests.check_expected(&settings)? {
-                    *has_arrived = true;
-                }
-                let running = guests.find(name)?.running_mut()?;
-                running.is_paused = number != 0;
-                if let Some(link) = &mut running.link {
-                    link.announce();
-                }
-
-                guests.is_changed = true;
-                cx.write_log(
-                    Level::Info,
-                    "vm",
-                    format_args!("{name}: arrived from node {}", self.stream.node),
-                );
-                self.stage = Stage::Committed(name.clone());
-            }
-            _ => return Err(STATE_DAMAGED.into()),
-        }
-        Ok(())
-    }
-
-    fn begin(
-        &mut self,
-        guests: &mut Guests,
-        cx: &mut KernelContext,
-        manifest: VmManifest,
-    ) -> Result<(), Failure> {
-        let settings = VmSettings {
-            is_scheduled: manifest.is_scheduled,
-            ..VmSettings::parse(&manifest.name, &manifest.options)?
-        };
-        guests.check_new(&settings)?;
-        let parts = guests.new_parts(cx, &settings)?;
-
-        if !settings.spec.volume.is_empty() {
-            let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
-            let owner = manifest.owner.as_deref().and_then(Subject::parse);
-            let user = owner.and_then(Subject::user);
-            let creation = volume_client::creation(&settings.spec.volume, bytes, user);
-            self.volume = Some(VolumeName::truncated(&settings.spec.volume));
-            self.creation = Some(guests.volume_client.submit_change(
-                cx,
-                VolumeOwner::Users,
-                creation,
-            ));
-        }
-
-        self.stage = Stage::Copying(Box::new(IncomingVm {
-            manifest,
-            settings,
-            parts,
-        }));
-        Ok(())
-    }
-
-    fn flush(&mut self, guests: &mut Guests, cx: &mut KernelContext) {
-        if let Some(volume) = self.written
-            && !self.is_flushed
+        while let Ok(streams) = bulk_streams(cx)
+            && let Some(id) = streams.accept(BulkService::Machines)
         {
-            self.is_flushed = true;
-            let flush = VolumeTransfer::flush(volume.id);
-            self.transfer = Some(guests.volume_client.submit(cx, flush, |_| {}));
+            self.keep_task(cx.start_task(NO_TIMEOUT, async move |cx| serve(cx, id).await));
         }
     }
 
-    /// Creates the VM from the received memory and the `saved` state of its vCPUs and devices, and leaves it paused.
-    /// This can fail, so it happens before the commit, while the source can still keep the VM. The commit then only has
-    /// to resume the VM.
-    fn finish(
+    /// Creates an incoming VM from its restored `parts`, and leaves it paused. This can fail, so it happens before the
+    /// commit, while the source can still keep the VM. The commit then only has to resume the VM.
+    fn add_incoming(
         &mut self,
-        guests: &mut Guests,
         cx: &mut KernelContext,
-        saved: &[u8],
+        manifest: &VmManifest,
+        settings: &VmSettings,
+        parts: VmParts,
     ) -> Result<(), Failure> {
-        let Stage::Copying(machine) = core::mem::take(&mut self.stage) else {
-            return Err(STATE_DAMAGED.into());
-        };
-        let IncomingVm {
-            manifest,
-            settings,
-            mut parts,
-        } = *machine;
-
-        let name = manifest.name.clone();
-        let digest = manifest.digest;
         let rules = parse_rules(&manifest.rules).map_err(|(_, failure)| failure)?;
-        let vm = VmConfig::new(&settings.spec, manifest.rules.clone());
-        guests.check_expected(&settings)?;
-        parts.restore(saved)?;
-        self.flush(guests, cx);
+        self.check_expected(settings)?;
+        self.start_copy(cx, settings.clone(), rules, parts, manifest.digest)?;
+        self.find(&manifest.name)?.running_mut()?.is_paused = true;
 
-        guests.add(cx.now(), settings)?;
-        let started = guests.set_rules(cx.now(), &name, rules).and_then(|()| {
-            let running = guests.power_on(cx, &name, parts, Subject::KERNEL, digest)?;
-            running.is_paused = true;
-            Ok(())
-        });
-        if let Err(failure) = started {
-            guests.remove(&name);
-            return Err(failure);
-        }
-
-        if guests.check_unscheduled(&name).is_ok() {
+        if !settings.is_scheduled {
+            let vm = VmConfig::new(&settings.spec, manifest.rules.clone());
             ConfigChange::by_kernel("vm migrate").record(cx, |config| {
-                config.put(&name, &vm);
+                config.put(&manifest.name, &vm);
                 manifest.restore_owner(config);
             });
         }
-        self.stage = Stage::Complete(VolumeName::truncated(&name));
-        self.volume = None;
         Ok(())
     }
 
-    fn end(&mut self, guests: &mut Guests, cx: &mut KernelContext, reason: &str) {
-        // Ignore errors, because the stream itself may have failed.
-        let _ = answer(cx, self.stream, VmRecordKind::Refused, reason);
-        if let Ok(streams) = bulk_streams(cx) {
-            streams.close(self.stream);
+    fn on_commit(&mut self, name: &str, is_paused: bool) -> Result<(), Failure> {
+        let settings = self.get(name)?.settings.clone();
+        if let Some(has_arrived) = self.check_expected(&settings)? {
+            *has_arrived = true;
         }
-        if let Some(name) = self.volume.take() {
-            guests.volume_client.submit_change(
-                cx,
-                VolumeOwner::Users,
-                VolumeChange::Delete { name },
-            );
+        let running = self.find(name)?.running_mut()?;
+        running.is_paused = is_paused;
+        if let Some(link) = &mut running.link {
+            link.announce();
         }
-
-        let node = self.stream.node;
-        match &self.stage {
-            Stage::Committed(_) => {}
-            Stage::Complete(name) if guests.get(name).is_ok_and(|it| !it.settings.is_scheduled) => {
-                cx.write_log(
-                    Level::Error,
-                    "vm",
-                    format_args!(
-                        "{name} is paused; resume it only if node {node} does not have it: {reason}"
-                    ),
-                )
-            }
-            _ => cx.write_log(
-                Level::Warn,
-                "vm",
-                format_args!("migration from node {node} failed: {reason}"),
-            ),
-        }
+        self.is_changed = true;
+        Ok(())
     }
+}
+
+/// Receives the VM that another node sends on the stream `id`, and cleans up if the stream ends early.
+async fn serve(mut cx: TaskContext, id: BulkStreamId) -> Result<(), Failure> {
+    let mut receiver = cx.with(|kernel, _| MigrationReceiver::new(kernel, id, 0));
+    let mut arrival = Arrival::Nothing;
+    let received = Box::pin(receive(&mut cx, &mut receiver, &mut arrival)).await;
+    let Err(Failure { text: reason, .. }) = received else {
+        return Ok(());
+    };
+
+    let node = id.node;
+    with_guests(&mut cx, |guests, kernel| {
+        receiver.refuse(kernel, &reason);
+        match &arrival {
+            Arrival::Committed => {}
+            Arrival::Complete(name)
+                if guests.get(name).is_ok_and(|it| !it.settings.is_scheduled) =>
+            {
+                let text = format_args!(
+                    "{name} is paused; resume it only if node {node} does not have it: {reason}"
+                );
+                kernel.write_log(Level::Error, "vm", text);
+            }
+            _ => {
+                let text = format_args!("migration from node {node} failed: {reason}");
+                kernel.write_log(Level::Warn, "vm", text);
+            }
+        }
+        if let Arrival::Volume(name) = arrival {
+            let deletion = VolumeChange::Delete { name };
+            let client = &mut guests.volume_client;
+            client.submit_change(kernel, VolumeOwner::Users, deletion);
+        }
+    });
+    Ok(())
+}
+
+async fn receive(
+    cx: &mut TaskContext,
+    receiver: &mut MigrationReceiver,
+    arrival: &mut Arrival,
+) -> Result<(), Failure> {
+    let first = receiver.next_record(cx, None).await?;
+    if first.kind != VmRecordKind::Manifest {
+        return Err(STATE_DAMAGED.into());
+    }
+    let manifest = VmManifest::parse(first.number, &first.bytes)?;
+    let name = &manifest.name;
+    let settings = VmSettings {
+        is_scheduled: manifest.is_scheduled,
+        ..VmSettings::parse(name, &manifest.options)?
+    };
+    let mut parts = with_guests(cx, |guests, kernel| {
+        guests.check_new(&settings)?;
+        guests.new_parts(kernel, &settings)
+    })?;
+
+    let volume = &settings.spec.volume;
+    if !volume.is_empty() {
+        let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
+        let owner = manifest.owner.as_deref().and_then(Subject::parse);
+        let creation = volume_client::creation(volume, bytes, owner.and_then(Subject::user));
+        change_volumes(cx, VolumeOwner::Users, creation).await?;
+        *arrival = Arrival::Volume(VolumeName::truncated(volume));
+        let disk = cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, volume))?;
+        receiver.disks.push(disk);
+    }
+
+    let saved = receiver.receive_rounds(cx, &mut parts.board.memory).await?;
+    parts.restore(&saved)?;
+    with_guests(cx, |guests, kernel| {
+        guests.add_incoming(kernel, &manifest, &settings, parts)
+    })?;
+    *arrival = Arrival::Complete(name.clone());
+
+    let is_paused = receiver.wait_for_commit(cx, name).await? != 0;
+    with_guests(cx, |guests, _| guests.on_commit(name, is_paused))?;
+    *arrival = Arrival::Committed;
+    cx.with(|kernel, _| {
+        let text = format_args!("{name}: arrived from node {}", receiver.stream.id.node);
+        kernel.write_log(Level::Info, "vm", text);
+    });
+
+    // No second commit follows, but the source forwards more frames until it closes the stream.
+    receiver.wait_for_commit(cx, name).await.map(drop)
 }

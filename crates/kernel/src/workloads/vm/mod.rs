@@ -44,7 +44,7 @@ use self::guest::{AfterStop, Guest, GuestPhase};
 use self::running::RunningVm;
 use self::screen::VmScreen;
 use self::settings::VmSettings;
-use self::zones::Zones;
+use self::zones::{ZoneRule, Zones};
 use crate::clients::NetClients;
 use crate::cluster::Cluster;
 use crate::net::Network;
@@ -62,7 +62,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use guest::VmLaunch;
-use migration::IncomingMigration;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::limits::JOBS_MAX;
@@ -152,17 +151,16 @@ pub struct Guests {
     /// The name of the scheduled VM that the scheduler is migrating to this node, and whether that VM has arrived.
     /// Migrations of any other scheduled VM to this node are refused.
     expected: Option<(Name, bool)>,
-    incoming: Vec<IncomingMigration>,
-    /// The network streams of the migrations that run as tasks. Each `MigrationStream` holds the receiver for its
+    /// The network streams of the migrations, in both directions. Each `MigrationStream` holds the receiver for its
     /// `Sender`. When the migration ends and drops the receiver, its stream is closed.
-    outgoing: Vec<(BulkStreamId, Sender<()>)>,
+    streams: Vec<(BulkStreamId, Sender<()>)>,
     /// The progress of the scheduler's migration from this node. Its task owns it.
     scheduled_progress: Weak<Cell<scheduled::MigrationProgress>>,
     /// The async tasks that wait for the next tick. Each entry holds the latest time for that tick, and the sender that
     /// wakes the task.
     waiting: Vec<(Instant, Sender<()>)>,
-    /// The background tasks that delete the VM and the volumes of a failed or interrupted disk image import.
-    rollbacks: Vec<Receiver<Result<(), Failure>>>,
+    /// The background tasks that receive migrating VMs, and those that undo a failed import of a disk image.
+    tasks: Vec<Receiver<Result<(), Failure>>>,
     /// References to the memory pages of VMs that are being cloned, restored or migrated here, and do not run yet.
     /// Whoever drops the last reference has to erase the pages, which is slow. If the operation fails, the reference in
     /// this list is the last one, and it is dropped in a job instead of in the control loop. `retire_template` frees
@@ -393,6 +391,31 @@ impl Guests {
         Ok(guest.running_mut()?)
     }
 
+    /// Adds a VM whose `parts` were copied from a running one, and starts it. Removes it again if that fails.
+    fn start_copy(
+        &mut self,
+        cx: &mut KernelContext,
+        settings: VmSettings,
+        rules: Vec<ZoneRule>,
+        parts: VmParts,
+        digest: Digest,
+    ) -> Result<(), Failure> {
+        let name = settings.name.clone();
+        self.add(cx.now(), settings)?;
+
+        let started = self.set_rules(cx.now(), &name, rules).and_then(|()| {
+            self.power_on(cx, &name, parts, Subject::KERNEL, digest)
+                .map(drop)
+        });
+        started.inspect_err(|_| self.remove(&name))
+    }
+
+    /// Lets a background task run to its end.
+    fn keep_task(&mut self, task: Receiver<Result<(), Failure>>) {
+        self.tasks.retain(|it| !it.is_ready());
+        self.tasks.push(task);
+    }
+
     fn step_machines(&mut self, cx: &mut KernelContext) {
         let mut moved = Vec::new();
         for guest in &mut self.all {
@@ -532,12 +555,8 @@ impl Subsystem for Guests {
             self.step_launch(cx);
             self.deliver_rule_changes(cx);
             self.step_machines(cx);
-            // Start the VMs' new disk requests now and not in the next tick, to reduce latency. Skip this while a VM is
-            // migrating to this node. The migration checks the results of its disk writes in the next tick, and
-            // `start_now` may make the control loop sleep instead of running that tick.
-            if self.incoming.is_empty() {
-                self.volume_client.start_now(cx);
-            }
+            // Start the VMs' new disk requests now and not in the next tick, to reduce latency.
+            self.volume_client.start_now(cx);
             self.start_slices(cx, RunningVm::has_own_worker);
         }
         self.step_shutdown(cx);
@@ -600,12 +619,11 @@ impl Subsystem for Guests {
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         self.all.is_empty()
-            && self.incoming.is_empty()
-            && self.outgoing.is_empty()
+            && self.streams.is_empty()
             && self.sandboxes.is_empty()
             && self.roots.is_empty()
             && self.volume_client.is_idle()
-            && self.rollbacks.iter().all(Receiver::is_ready)
+            && self.tasks.iter().all(Receiver::is_ready)
     }
 
     /// Refuses the commands `storage delete` and `storage restore` for a volume that a running VM uses. After a

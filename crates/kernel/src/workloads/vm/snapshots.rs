@@ -24,7 +24,7 @@ use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
 use rayos_base::options;
 use rayos_base::report::Report;
-use rayos_base::subject::{Subject, UserId};
+use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 use rayos_service_spec::VmSpec;
 use rayos_vmm::{STATE_DAMAGED, VmParts};
@@ -196,13 +196,7 @@ impl Guests {
     ) -> Result<(), Failure> {
         let name = settings.name.clone();
         let has_disk = !settings.spec.volume.is_empty();
-        let started = self.add(cx.now(), settings).and_then(|()| {
-            if let Err(failure) = self.power_on(cx, &name, parts, Subject::KERNEL, digest) {
-                self.remove(&name);
-                return Err(failure);
-            }
-            Ok(())
-        });
+        let started = self.start_copy(cx, settings, Vec::new(), parts, digest);
         if started.is_err() && has_disk && is_distributed(cx, &name) {
             let volumes = &mut cx.get_mut::<Storage>().volumes;
             // Ignore the result: the caller needs to know why the start failed, not whether the deletion did.

@@ -9,7 +9,9 @@ use crate::storage::volume_client::{self, SizedVolume};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::name::Name;
 use crate::workloads::vm::Lookup;
-use crate::workloads::vm::guest::{SLOW_POLL, change_volumes, poll_guests, with_guests};
+use crate::workloads::vm::guest::{
+    NO_TIMEOUT, SLOW_POLL, change_volumes, poll_guests, with_guests,
+};
 use crate::workloads::vm::resources::VmConfig;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -18,12 +20,7 @@ use rayos_base::digest::Hex;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::subject::UserId;
-use rayos_base::time::Duration;
 use rayos_volumes::{VolumeChange, VolumeError, VolumeOwner};
-
-/// The timeout of the background task that undoes an import. That task starts with the command and waits for it to end,
-/// so the timeout must be longer than any command runs.
-const TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(Default)]
 pub(super) struct ImportRollback {
@@ -77,7 +74,7 @@ impl ImportRollback {
         let shared = rollback.clone();
         let (finish, finished) = channel();
         with_guests(cx, |guests, kernel| {
-            let task = kernel.start_task(TIMEOUT, async move |mut cx| {
+            let task = kernel.start_task(NO_TIMEOUT, async move |mut cx| {
                 let committed = committed.await;
                 if committed.is_err() {
                     let text = format_args!("an import was interrupted; removing the machine and the volumes that it created");
@@ -92,8 +89,7 @@ impl ImportRollback {
                 finish.send(());
                 Ok(())
             });
-            guests.rollbacks.retain(|it| !it.is_ready());
-            guests.rollbacks.push(task);
+            guests.keep_task(task);
         });
 
         let result = work(cx, &rollback).await;

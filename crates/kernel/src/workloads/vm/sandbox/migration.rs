@@ -12,14 +12,12 @@
 use super::limits::CacheNotifier;
 use super::{RootDisk, Sandbox, change_pool};
 use crate::storage::Storage;
-use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
+use crate::storage::volume_client::{self, VolumeTransfer};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::vm::guest::{
-    SLOW_POLL, VmClaim, poll_guests, submit_transfer, transfer, with_guests,
-};
+use crate::workloads::vm::guest::{VmClaim, submit_transfer, with_guests};
 use crate::workloads::vm::migration::{
-    MigrationStats, MigrationStream, OutgoingMigration, answer, bulk_streams, chunk_transfer,
-    queue_frame, split_disk_number,
+    MigrationReceiver, MigrationStats, MigrationStream, OutgoingMigration, OwnedRecord,
+    bulk_streams,
 };
 use crate::workloads::vm::pressure::RECLAIMING;
 use crate::workloads::vm::records::{FORMAT, VmRecordBuffer, VmRecordKind};
@@ -28,7 +26,7 @@ use crate::workloads::vm::{Guests, Lookup};
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::subject::UserId;
-use rayos_platform::memory::guest::{BYTES_MAX, GuestMemory, NO_MEMORY, PAGE_BYTES};
+use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
 use rayos_service_spec::VmSpec;
 use rayos_transport::bulk::BulkService;
 use rayos_vmm::STATE_DAMAGED;
@@ -219,20 +217,8 @@ pub(crate) struct ReceivedSandbox {
 }
 
 pub(crate) struct IncomingSandbox {
-    stream: MigrationStream,
-    records: VmRecordBuffer,
-    roots: Vec<SizedVolume>,
-    /// The indices of the `roots` that have been written since their last flush.
-    unflushed: Vec<usize>,
-    /// The space that the `roots` must leave free in the pool.
-    pool_reserve_bytes: u64,
+    receiver: MigrationReceiver,
     read_only_slots: Vec<usize>,
-}
-
-struct OwnedRecord {
-    kind: VmRecordKind,
-    number: u64,
-    bytes: Vec<u8>,
 }
 
 impl IncomingSandbox {
@@ -244,11 +230,7 @@ impl IncomingSandbox {
         let now = cx.now();
         let id = bulk_streams(cx)?.open(now, node, BulkService::Containers)?;
         Ok(Self {
-            stream: MigrationStream::new(cx, id),
-            records: VmRecordBuffer::default(),
-            roots: Vec::new(),
-            unflushed: Vec::new(),
-            pool_reserve_bytes,
+            receiver: MigrationReceiver::new(cx, id, pool_reserve_bytes),
             read_only_slots: Vec::new(),
         })
     }
@@ -262,7 +244,7 @@ impl IncomingSandbox {
         sandbox: &Sandbox,
         users: &[Option<UserId>],
     ) -> Result<ReceivedSandbox, Failure> {
-        let offer = SandboxOffer::parse(&self.next_record(cx, None).await?)?;
+        let offer = SandboxOffer::parse(&self.receiver.next_record(cx, None).await?)?;
         if offer.migration != number || offer.root_blocks.len() != users.len() {
             return Err("the two nodes follow different plans".into());
         }
@@ -278,7 +260,8 @@ impl IncomingSandbox {
             ..VmSettings::default()
         };
         let mut parts = with_guests(cx, |guests, kernel| {
-            offer.check_room(guests, kernel, self.pool_reserve_bytes)?;
+            self.receiver.check_free_space(kernel, offer.root_bytes)?;
+            offer.check_memory(guests, kernel)?;
             guests.new_parts(kernel, &settings)
         })?;
         parts.check_features(offer.features)?;
@@ -290,17 +273,13 @@ impl IncomingSandbox {
             change_pool(cx, volume_client::creation(root.name(), bytes, *user)).await?;
             let owner = VolumeOwner::Containers;
             let volume = cx.with(|kernel, _| volume_client::find(kernel, owner, root.name()))?;
-            self.roots.push(volume);
+            self.receiver.disks.push(volume);
             roots.push(root);
         }
 
-        let record = self.next_record(cx, Some(&mut parts.board.memory)).await?;
-        let saved: SavedSandbox = match record.kind {
-            VmRecordKind::State => {
-                postcard::from_bytes(&record.bytes).map_err(|_| STATE_DAMAGED)?
-            }
-            _ => return Err(STATE_DAMAGED.into()),
-        };
+        let memory = &mut parts.board.memory;
+        let state = self.receiver.receive_rounds(cx, memory).await?;
+        let saved: SavedSandbox = postcard::from_bytes(&state).map_err(|_| STATE_DAMAGED)?;
         parts.restore(&saved.board)?;
         let used_bytes = parts.board.memory.used_bytes();
         let streams = sandbox.vsock.restore(saved.vsock);
@@ -331,16 +310,8 @@ impl IncomingSandbox {
         cx: &mut TaskContext,
         sandbox: &Sandbox,
     ) -> Result<usize, Failure> {
-        loop {
-            let record = self.next_record(cx, None).await?;
-            match record.kind {
-                VmRecordKind::Frame => with_guests(cx, |guests, _| {
-                    queue_frame(guests, &sandbox.name, record.number, &record.bytes)
-                })?,
-                VmRecordKind::Commit => return Ok(record.number as usize),
-                _ => return Err(STATE_DAMAGED.into()),
-            }
-        }
+        let broken = self.receiver.wait_for_commit(cx, &sandbox.name).await?;
+        Ok(broken as usize)
     }
 
     /// Lets the sandbox run, and tells the source. All its disks must be attached.
@@ -353,87 +324,13 @@ impl IncomingSandbox {
         sandbox.set_fenced(cx, false);
 
         // Ignore errors, because the sandbox no longer depends on the source.
-        let _ = answer(cx, self.stream.id, VmRecordKind::Done, "");
+        let _ = self.receiver.answer(cx, VmRecordKind::Done, "");
         Ok(())
     }
 
     pub(crate) fn refuse(&self, cx: &mut KernelContext, reason: &str) {
-        // Ignore errors, because the stream itself may have failed.
-        let _ = answer(cx, self.stream.id, VmRecordKind::Refused, reason);
+        self.receiver.refuse(cx, reason);
     }
-
-    /// Applies the records of the pre-copy rounds, and returns the first record of another kind.
-    async fn next_record(
-        &mut self,
-        cx: &mut TaskContext,
-        mut memory: Option<&mut GuestMemory>,
-    ) -> Result<OwnedRecord, Failure> {
-        loop {
-            let read = poll_guests(cx, SLOW_POLL, |_, kernel| {
-                self.read(kernel, memory.as_deref_mut())
-            });
-            let record = read.await?;
-            match record.kind {
-                VmRecordKind::Disk => {
-                    // The guest may have filled its root disks since the offer.
-                    cx.with(|kernel, _| check_free_space(kernel, self.pool_reserve_bytes))?;
-                    let (index, chunk) = split_disk_number(record.number);
-                    let volume = *self.roots.get(index).ok_or(STATE_DAMAGED)?;
-                    let request = chunk_transfer(volume, chunk, &record.bytes)?;
-                    transfer(cx, request, &record.bytes).await?;
-                    if !self.unflushed.contains(&index) {
-                        self.unflushed.push(index);
-                    }
-                }
-                VmRecordKind::Sync => {
-                    while let Some(index) = self.unflushed.pop() {
-                        transfer(cx, VolumeTransfer::flush(self.roots[index].id), &[]).await?;
-                    }
-                    cx.with(|kernel, _| answer(kernel, self.stream.id, VmRecordKind::Done, ""))?;
-                }
-                _ => return Ok(record),
-            }
-        }
-    }
-
-    /// Writes the pages that have arrived to `memory`, up to the next record of another kind. The stream's receive
-    /// window bounds the work of one call.
-    fn read(
-        &mut self,
-        cx: &mut KernelContext,
-        mut memory: Option<&mut GuestMemory>,
-    ) -> Result<Option<OwnedRecord>, Failure> {
-        let mut buffer = [0; 8192];
-        loop {
-            match self.records.next_record()? {
-                Some((VmRecordKind::Memory, address, bytes)) => {
-                    let memory = memory.as_deref_mut().ok_or(STATE_DAMAGED)?;
-                    if memory.write(address, bytes).is_none() || memory.must_wait() {
-                        return Err(NO_MEMORY.into());
-                    }
-                }
-                Some((kind, number, bytes)) => {
-                    return Ok(Some(OwnedRecord {
-                        kind,
-                        number,
-                        bytes: bytes.into(),
-                    }));
-                }
-                None => match bulk_streams(cx)?.read(self.stream.id, &mut buffer)? {
-                    0 => return Ok(None),
-                    count => self.records.feed(&buffer[..count]),
-                },
-            }
-        }
-    }
-}
-
-fn check_free_space(cx: &KernelContext, bytes: u64) -> Result<(), &'static str> {
-    let free_bytes = cx.get::<Storage>().volumes.writable_blocks() * BLOCK_BYTES as u64;
-    if free_bytes < bytes {
-        return Err("the pool has no room for the container's files; see storage status");
-    }
-    Ok(())
 }
 
 impl SandboxOffer {
@@ -451,13 +348,7 @@ impl SandboxOffer {
         Ok(offer)
     }
 
-    fn check_room(
-        &self,
-        guests: &mut Guests,
-        cx: &KernelContext,
-        pool_reserve_bytes: u64,
-    ) -> Result<(), &'static str> {
-        check_free_space(cx, self.root_bytes.saturating_add(pool_reserve_bytes))?;
+    fn check_memory(&self, guests: &mut Guests, cx: &KernelContext) -> Result<(), &'static str> {
         match guests.check_free_memory(cx.now(), self.used_bytes.min(BYTES_MAX)) {
             // The other sandboxes shrink their caches while the memory arrives.
             Err(RECLAIMING) => Ok(()),
