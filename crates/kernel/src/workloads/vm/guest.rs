@@ -10,14 +10,12 @@
 //!
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
-use super::bios::BiosLoader;
+use super::boot::BootTask;
 use super::pressure::{RECLAIM_TIMEOUT, RECLAIMING};
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::sandbox::DamagedVolume;
 use super::settings::VmSettings;
 use super::{Guests, Lookup};
-use crate::storage::Storage;
-use crate::storage::commands::files::{file_request, is_storage_ready};
 use crate::storage::volume_client::{
     SizedVolume, VolumeChunk, VolumeClient, VolumeTransfer, VolumeTransferResult,
 };
@@ -29,10 +27,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use core::net::Ipv4Addr;
-use rayos_base::digest::{Digest, Hasher};
+use rayos_base::digest::Digest;
 use rayos_base::evidence::Suspect;
 use rayos_base::failure::Failure;
-use rayos_base::file_sink::FileId;
 use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
@@ -41,17 +38,14 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
-use rayos_fat::files::{FileAction, FileError, FileOwner};
 use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY, PageBatch};
 use rayos_vmm::devices::VmDevices;
-use rayos_vmm::{LinuxLoader, SliceOutcome, Vcpu, VmBoard, VmParts};
+use rayos_vmm::{SliceOutcome, Vcpu, VmBoard, VmParts};
 use rayos_volumes::{VolumeChange, VolumeOperation, VolumeOwner};
 
 pub(super) const MACHINE_OFF: &str = "the machine is off; see vm start";
 /// How long a VM must have run before it may reboot. A VM that reboots sooner is left off, which prevents reboot loops.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
-/// The maximum number of chunks of the boot files that one tick loads.
-const CHUNKS_PER_TICK: usize = 4;
 /// The estimated run time of the job that erases a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
@@ -312,13 +306,8 @@ pub(super) fn assemble(
 pub(super) struct VmLaunch {
     by: Subject,
     reply: Option<Sender<Result<(), Failure>>>,
-    /// Number of boot files read so far. The kernel is read first, then the RAM disk.
-    files_read: usize,
-    file: Option<(FileId, Receiver<()>)>,
-    parts: Option<VmParts>,
-    bios: Option<BiosLoader>,
-    loader: LinuxLoader,
-    hasher: Hasher,
+    /// `None` until it is this launch's turn, and the node has the memory.
+    task: Option<BootTask>,
     /// If memory is short, the launch waits until this time for the VMs that run Linux containers to give some back.
     /// The launch needs no timer to check again, because those VMs keep running, and each of their time slices causes a
     /// tick.
@@ -330,114 +319,21 @@ impl VmLaunch {
         Box::new(Self {
             by,
             reply,
-            files_read: 0,
-            file: None,
-            parts: None,
-            bios: None,
-            loader: LinuxLoader::default(),
-            hasher: Hasher::default(),
+            task: None,
             reclaim_deadline: None,
         })
     }
 
     /// Whether the launch has yet to take its first step.
     pub(super) const fn is_new(&self) -> bool {
-        self.parts.is_none()
+        self.task.is_none()
     }
 
     pub(super) fn due(&self) -> Option<Instant> {
-        self.is_new()
-            .then_some(self.reclaim_deadline.unwrap_or(Instant::ZERO))
-    }
-
-    fn step(
-        &mut self,
-        cx: &mut KernelContext,
-        settings: &VmSettings,
-    ) -> Result<Option<(VmParts, Digest)>, Failure> {
-        let mut parts = match self.parts.take() {
-            Some(parts) => parts,
-            None => assemble(cx, settings, GuestMemory::new(settings.spec.memory_bytes)?)?,
-        };
-
-        if settings.spec.kernel.is_empty() && is_storage_ready(cx) {
-            let bios = self.bios.get_or_insert_with(|| BiosLoader::start(cx));
-            let Some(digest) = bios.step(&mut parts)? else {
-                self.parts = Some(parts);
-                return Ok(None);
-            };
-            return Ok(Some((parts, digest)));
+        match &self.task {
+            Some(task) => task.ended.is_ready().then_some(Instant::ZERO),
+            None => Some(self.reclaim_deadline.unwrap_or(Instant::ZERO)),
         }
-
-        let is_loaded = if is_storage_ready(cx) {
-            self.read(cx, settings, &mut parts.board.memory)?
-        } else {
-            false
-        };
-        if !is_loaded {
-            self.parts = Some(parts);
-            return Ok(None);
-        }
-
-        self.loader
-            .prepare_boot(&mut parts, &settings.spec.command_line)?;
-        self.hasher.update(settings.spec.command_line.as_bytes());
-        let digest = core::mem::take(&mut self.hasher).finish();
-        Ok(Some((parts, digest)))
-    }
-
-    /// Loads the next chunks of the Linux kernel and the initial RAM disk into `memory`. Returns whether both files are
-    /// completely loaded.
-    fn read(
-        &mut self,
-        cx: &mut KernelContext,
-        settings: &VmSettings,
-        memory: &mut GuestMemory,
-    ) -> Result<bool, Failure> {
-        let paths = [&settings.spec.kernel, &settings.spec.initrd];
-        let now = cx.now();
-        let mut chunks = 0;
-        let Storage { files, queues, .. } = cx.get_mut();
-        while let Some(path) = paths.get(self.files_read)
-            && !path.is_empty()
-        {
-            let Some((id, _)) = &self.file else {
-                let (notifier, notified) = channel();
-                // Read the file with the rights of the RayOS kernel, and not with those of a user. This is safe because
-                // the path comes from the VM's configuration. When a user configured the path, it was checked against
-                // that user's role.
-                let request = file_request(path, FileAction::Send)?;
-                match files.start(FileOwner::KERNEL, request, Some(notifier)) {
-                    Err(FileError::Busy) => {}
-                    started => self.file = Some((started?, notified)),
-                }
-                return Ok(false);
-            };
-
-            match files.read(*id) {
-                None => {
-                    self.file = None;
-                    self.files_read += 1;
-                }
-                Some(Ok(chunk)) if chunk.is_empty() => return Ok(false),
-                Some(Ok(chunk)) => {
-                    self.hasher.update(&chunk);
-                    match self.files_read {
-                        0 => self.loader.add_kernel(memory, &chunk)?,
-                        _ => self.loader.add_initrd(memory, &chunk)?,
-                    }
-                    chunks += 1;
-                    if chunks == CHUNKS_PER_TICK {
-                        return Ok(false);
-                    }
-                    // Let the file system fetch the next chunk now, from its cache or from the disk, instead of in the
-                    // next tick.
-                    files.step(now, queues);
-                }
-                Some(Err(error)) => return Err(format_args!("{path}: {error}").into()),
-            }
-        }
-        Ok(true)
     }
 }
 
@@ -509,7 +405,10 @@ impl Guests {
         };
         let deadline = *launch.reclaim_deadline.get_or_insert(now + RECLAIM_TIMEOUT);
         let stepped = match room {
-            Ok(()) => launch.step(cx, &guest.settings),
+            Ok(()) => {
+                let start = || BootTask::start(cx, guest.settings.clone());
+                launch.task.get_or_insert_with(start).try_join()
+            }
             Err(RECLAIMING) if now < deadline => return,
             Err(_) => Err(NO_MEMORY.into()),
         };

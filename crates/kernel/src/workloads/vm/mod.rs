@@ -16,7 +16,7 @@
 //!
 //! Limits: a node has at most `GUESTS_MAX` VMs. Guest memory is limited by the node's free memory.
 
-mod bios;
+mod boot;
 mod commands;
 mod devices;
 mod guest;
