@@ -145,13 +145,18 @@ impl ThreatMonitor {
             round.workload(&suspect, it.program, it.is_running, &totals);
         }
 
-        for it in cx.get::<Guests>().behaviour() {
+        for it in cx.get::<Guests>().summaries() {
+            let Some(program) = it.digest else {
+                continue;
+            };
+            let devices = it.statistics.devices.iter();
+            let errors = devices.map(|counts| counts.protocol_errors).sum();
             let totals = [
-                (Sign::Exits, it.exits),
-                (Sign::DeviceErrors, it.protocol_errors),
+                (Sign::Exits, it.statistics.exits.iter().sum()),
+                (Sign::DeviceErrors, errors),
             ];
-            let suspect = Suspect::Machine(it.name.clone());
-            round.workload(&suspect, it.program, it.is_running, &totals);
+            let suspect = Suspect::Machine(it.settings.name.clone());
+            round.workload(&suspect, program, it.is_paused == Some(false), &totals);
         }
 
         let Round {

@@ -303,7 +303,7 @@ fn local_workloads(cx: &KernelContext, node: NodeNumber) -> impl Iterator<Item =
             node,
             state: it.state,
             image: Some(it.settings.spec.kernel.clone()),
-            reserved_bytes: it.reserved_bytes,
+            reserved_bytes: it.statistics.reserved_bytes as u64,
         });
     containers.chain(vms)
 }
@@ -337,8 +337,9 @@ fn top(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     let vms = cx
         .get::<Guests>()
         .summaries()
-        .filter(|it| it.reserved_bytes > 0);
-    rows.extend(vms.map(|it| (&it.settings.name, it.busy, it.used_bytes.into())));
+        .map(|it| (&it.settings.name, it.statistics))
+        .filter(|(_, it)| it.reserved_bytes > 0);
+    rows.extend(vms.map(|(name, it)| (name, it.busy, it.used_bytes.into())));
     rows.sort_indirect_by_key(|(_, busy, _)| core::cmp::Reverse(*busy));
     let mut table = report.table("this node", columns![name cpu_time_ns memory_bytes]);
     for (name, busy, memory) in rows {

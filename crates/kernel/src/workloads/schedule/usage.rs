@@ -49,22 +49,24 @@ pub(crate) fn record(cx: &KernelContext, docker: &DockerServices, archive: &mut 
     }
 
     let replicas = &cx.get::<Scheduler>().state.plan.replicas;
-    cx.get::<Guests>().visit_machines(&mut |machine| {
+    for machine in cx.get::<Guests>().summaries() {
+        let Some(is_paused) = machine.is_paused else {
+            continue;
+        };
+        let name = machine.settings.name.as_str();
         let mut machines = replicas.iter().filter(|it| it.needs.is_machine());
-        let replica = machines.find(|it| it.name() == machine.name);
+        let replica = machines.find(|it| it.name() == name);
         let source = Source {
             project: None,
-            subject: replica.map_or(machine.name, |it| it.service.as_str()),
-            instance: machine.name,
+            subject: replica.map_or(name, |it| it.service.as_str()),
+            instance: name,
         };
-        archive.record(source, Metric::ServiceCpu, TimeCounter(machine.busy));
-        archive.record(source, Metric::ServiceMemory, Gauge(machine.memory_bytes));
-        archive.record(
-            source,
-            Metric::ServiceReady,
-            Gauge(machine.is_running.into()),
-        );
-    });
+        let busy = machine.statistics.busy;
+        let memory_bytes = machine.settings.spec.memory_bytes as u64;
+        archive.record(source, Metric::ServiceCpu, TimeCounter(busy));
+        archive.record(source, Metric::ServiceMemory, Gauge(memory_bytes));
+        archive.record(source, Metric::ServiceReady, Gauge((!is_paused).into()));
+    }
 }
 
 /// Returns the service under which a container's usage is recorded, or `None` if the container counts only in the total

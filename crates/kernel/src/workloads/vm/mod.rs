@@ -41,7 +41,7 @@ pub(super) use self::resources::machines_of;
 
 use self::devices::disk::GuestDisk;
 use self::guest::{AfterStop, Guest, GuestPhase};
-use self::running::RunningVm;
+use self::running::{RunningVm, VmStatistics};
 use self::screen::VmScreen;
 use self::settings::VmSettings;
 use self::zones::{ZoneRule, Zones};
@@ -105,23 +105,18 @@ const VCPU_JOBS_MAX: usize = JOBS_MAX / 2;
 /// the VM's memory are counted separately.
 const HEAP_BYTES: usize = VM_QUEUE_BYTES_MAX + (3 << 19);
 
-/// Counters that describe how a VM has behaved since it started.
-pub struct GuestBehaviour<'a> {
-    pub name: &'a Name,
-    pub program: &'a Digest,
-    pub is_running: bool,
-    pub exits: u64,
-    pub protocol_errors: u64,
-}
-
-pub(super) struct GuestSummary<'a> {
+/// What other subsystems may know of a VM that is not a sandbox. The counters begin at its start.
+pub(crate) struct GuestSummary<'a> {
     pub settings: &'a VmSettings,
+    /// The digest of what the VM has booted. `None` if it has never been on.
+    pub digest: Option<&'a Digest>,
     pub state: &'static str,
+    /// `None` unless the VM is on.
+    pub is_paused: Option<bool>,
+    /// Whether the VM is on, and neither paused nor suspended for another reason.
     pub is_running: bool,
     pub has_failed: bool,
-    pub reserved_bytes: u64,
-    pub used_bytes: usize,
-    pub busy: rayos_base::time::Duration,
+    pub statistics: &'a VmStatistics,
 }
 
 /// A vCPU that waits for its next time slice. The derived order compares `due` first, so the smallest `DueSlice` is the
@@ -195,18 +190,18 @@ impl Guests {
         self.all.iter().filter_map(Guest::running)
     }
 
-    pub(super) fn summaries(&self) -> impl Iterator<Item = GuestSummary<'_>> {
+    pub(crate) fn summaries(&self) -> impl Iterator<Item = GuestSummary<'_>> {
         self.all
             .iter()
             .filter(|it| !it.settings.is_sandbox)
             .map(|it| GuestSummary {
                 settings: &it.settings,
+                digest: it.digest.as_ref(),
                 state: it.state(),
+                is_paused: it.running().map(|running| running.is_paused),
                 is_running: it.running().is_some_and(|running| !running.is_suspended()),
                 has_failed: it.has_failed && it.check_off().is_ok(),
-                reserved_bytes: it.statistics.reserved_bytes as u64,
-                used_bytes: it.statistics.used_bytes,
-                busy: it.statistics.busy,
+                statistics: &it.statistics,
             })
     }
 
@@ -486,22 +481,6 @@ impl Guests {
         }
         let job_count: usize = self.running().map(RunningVm::job_count).sum();
         (job_count < VCPU_JOBS_MAX).then_some(next)
-    }
-
-    pub fn behaviour(&self) -> impl Iterator<Item = GuestBehaviour<'_>> {
-        self.all.iter().filter_map(|it| {
-            if it.settings.is_sandbox {
-                return None;
-            }
-            let devices = it.statistics.devices.iter();
-            Some(GuestBehaviour {
-                name: &it.settings.name,
-                program: it.digest.as_ref()?,
-                is_running: it.running().is_some_and(|running| !running.is_paused),
-                exits: it.statistics.exits.iter().sum(),
-                protocol_errors: devices.map(|counts| counts.protocol_errors).sum(),
-            })
-        })
     }
 
     pub fn set_paused(&mut self, name: &str, is_paused: bool) -> Result<(), &'static str> {

@@ -64,7 +64,7 @@ const LOST: SliceOutcome = SliceOutcome::Failed("the virtual CPU failed; this is
 
 /// A VM's resource usage since it started on this node.
 #[derive(Default)]
-pub(super) struct VmStatistics {
+pub(crate) struct VmStatistics {
     pub busy: Duration,
     pub exits: ExitCounts,
     /// How often a core has loaded the registers of a vCPU.

@@ -80,28 +80,7 @@ impl fmt::Display for MigrationProgress {
     }
 }
 
-pub(crate) struct MachineSample<'a> {
-    pub name: &'a str,
-    pub busy: Duration,
-    pub memory_bytes: u64,
-    pub is_running: bool,
-}
-
 impl Guests {
-    /// Visits the VMs that are on, except the VMs that run Linux containers.
-    pub(crate) fn visit_machines(&self, visit: &mut dyn FnMut(MachineSample<'_>)) {
-        for guest in self.all.iter().filter(|it| !it.settings.is_sandbox) {
-            if let GuestPhase::On(machine) = &guest.phase {
-                visit(MachineSample {
-                    name: &guest.settings.name,
-                    busy: guest.statistics.busy,
-                    memory_bytes: guest.settings.spec.memory_bytes as u64,
-                    is_running: !machine.is_paused,
-                });
-            }
-        }
-    }
-
     /// The progress of the scheduled VM or sandbox that is being copied from this node. There is at most one.
     pub(crate) fn migration_progress(&self) -> Option<MigrationProgress> {
         let progress = self.scheduled_progress.upgrade()?.get();
