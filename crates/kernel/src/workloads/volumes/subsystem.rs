@@ -6,7 +6,6 @@ use super::{Lookup, fsck, shared_paths};
 use crate::subsystem::{Failure, KernelContext, Subsystem, SubsystemEntry};
 use crate::workloads::schedule::{RoundCursor, Scheduler};
 use alloc::boxed::Box;
-use rayos_base::time::Instant;
 use rayos_config::Configuration;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -28,19 +27,14 @@ pub struct VolumeServices {
 
 impl Subsystem for VolumeServices {
     fn receive(&mut self, cx: &mut KernelContext) {
-        self.directories.needs_tick = false;
         if self.rounds.maybe_advance(cx) {
             self.leftovers.step(cx);
             self.fsck_cleanup.step(cx);
         }
     }
 
-    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        self.directories.needs_tick.then_some(Instant::ZERO)
-    }
-
     fn is_idle(&self, _: &KernelContext) -> bool {
-        !self.directories.needs_tick
+        true
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {

@@ -36,6 +36,7 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::share::has_share_left;
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::UserId;
+use rayos_base::task::LocalSemaphore;
 use rayos_base::time::Duration;
 use rayos_init_protocol::files::{PathError, PathOperation, PathRequest, PathResponse};
 use rayos_planner::state::{DESIRED_STATE, NodeNumber};
@@ -85,10 +86,8 @@ type RequestQueue = RefCell<VecDeque<(DirectoryRequest, Sender<DirectoryReply>)>
 #[derive(Default)]
 pub(crate) struct DirectoryServer {
     open: Vec<OpenDirectory>,
-    /// Each request of another node holds a clone, so the reference count tells how many are under way.
-    forwarded: Rc<()>,
-    /// Whether the control loop must run again at once, because a task has a new request or has ended.
-    pub needs_tick: bool,
+    /// Each request of another node holds a permit while it is under way.
+    forwarded: LocalSemaphore<FORWARDED_REQUESTS_MAX>,
 }
 
 struct OpenDirectory {
@@ -115,7 +114,7 @@ impl DirectoryServer {
             let mut queue = queue.borrow_mut();
             queue.retain(|(_, sender)| !sender.is_closed());
             queue.push_back((request, sender));
-            self.needs_tick = true;
+            cx.request_tick();
         }
         receiver
     }
@@ -146,18 +145,11 @@ impl DirectoryServer {
             queue: Rc::downgrade(&queue),
             _task: cx.start_task(REQUEST_TIMEOUT, async move |mut cx| {
                 serve(&mut cx, &project, &task_queue).await;
-                cx.with(|cx, _| cx.get_mut::<VolumeServices>().directories.needs_tick = true);
+                cx.with(|cx, _| cx.request_tick());
                 Ok(())
             }),
         });
         Some(queue)
-    }
-
-    /// Admits a request of another node, or returns `None` if too many are under way. The request counts as under way
-    /// until the returned token is dropped.
-    fn admit_forwarded(&self) -> Option<Rc<()>> {
-        let count = Rc::strong_count(&self.forwarded) - 1;
-        (count < FORWARDED_REQUESTS_MAX).then(|| self.forwarded.clone())
     }
 
     /// Closes the directories that are on these volumes.
@@ -181,8 +173,11 @@ pub(super) async fn serve_forwarded(
     client: &NodeStream<DirectoryReply>,
     request: DirectoryRequest,
 ) -> Result<(), Failure> {
-    let token = cx.with(|kernel, _| kernel.get::<VolumeServices>().directories.admit_forwarded());
-    let Some(_token) = token else {
+    let permit = cx.with(|kernel, _| {
+        let server = &kernel.get::<VolumeServices>().directories;
+        server.forwarded.try_acquire()
+    });
+    let Some(_permit) = permit else {
         return client.send(cx, &DirectoryReply::Retry).await;
     };
 
