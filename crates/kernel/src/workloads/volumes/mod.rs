@@ -11,6 +11,7 @@ mod leftovers;
 mod shared_paths;
 mod subsystem;
 
+use self::directory::forward::is_down;
 use super::remote::{self, ContainerRequest};
 use crate::cluster::Cluster;
 use crate::cluster::kv::TableUpdate;
@@ -159,9 +160,15 @@ fn holder_of(cx: &KernelContext, name: &str) -> Result<Option<NodeNumber>, Failu
         Err(VolumeError::NoVolume) => return Ok(None),
         Err(error) => return Err(error.into()),
     }
-    let writer = storage.find_distributed(name).map(|it| it.writer);
-    let reachable = writer.filter(|it| cx.get::<Cluster>().joined_nodes().contains(it));
-    Ok(Some(reachable.unwrap_or_else(|| node(cx))))
+    Ok(Some(writer_or_self(cx, name)))
+}
+
+/// Returns the node that has the distributed volume `name` attached, if that node is up. Otherwise returns this node.
+fn writer_or_self(cx: &KernelContext, name: &str) -> NodeNumber {
+    match cx.get::<Storage>().volumes.find_distributed(name) {
+        Some(volume) if !is_down(cx, volume.writer) => volume.writer,
+        _ => node(cx),
+    }
 }
 
 /// Deletes a volume's storage once it is no longer mounted. This runs on the node that `holder_of` has chosen.

@@ -9,7 +9,6 @@
 //! Invariant: a volume is leased only while the scheduler has not given it to a replica on another node.
 
 use super::forward;
-use crate::cluster::Cluster;
 use crate::cluster::kv::TableUpdate;
 use crate::cluster::objects::has_placement_map;
 use crate::cluster::streams::NodeStream;
@@ -22,7 +21,7 @@ use crate::workloads::containers::service::{all_containers, all_services};
 use crate::workloads::containers::{ContainerSettings, storage_names};
 use crate::workloads::schedule::changes::{ensure_diststore, store};
 use crate::workloads::schedule::{Scheduler, node};
-use crate::workloads::volumes::{Lookup, VolumeServices};
+use crate::workloads::volumes::{Lookup, VolumeServices, writer_or_self};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::rc::{Rc, Weak};
@@ -246,16 +245,7 @@ pub(super) fn home_of(cx: &KernelContext, project: &ProjectName) -> NodeNumber {
     {
         return replica.node;
     }
-    match cx
-        .get::<Storage>()
-        .volumes
-        .find_distributed(&volume_of(project))
-    {
-        Some(volume) if cx.get::<Cluster>().joined_nodes().contains(&volume.writer) => {
-            volume.writer
-        }
-        _ => node(cx),
-    }
+    writer_or_self(cx, &volume_of(project))
 }
 
 fn is_still_here(cx: &KernelContext, project: &ProjectName) -> bool {

@@ -1,7 +1,6 @@
 //! `storage check` and `storage repair`.
 
 use super::{FsckFrame, FsckJob, FsckReport, FsckRequest};
-use crate::cluster::Cluster;
 use crate::cluster::streams::{self, NodeStream, StreamService, unexpected_frame};
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
@@ -9,9 +8,8 @@ use crate::storage::commands::volumes::{VOLUME, name_argument};
 use crate::subsystem::*;
 use crate::workloads::containers::storage_names;
 use crate::workloads::containers::volumes::catalog::key_of_storage;
-use crate::workloads::schedule::node;
 use crate::workloads::vm::sandbox::damage_message;
-use crate::workloads::volumes::Lookup;
+use crate::workloads::volumes::{Lookup, writer_or_self};
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
@@ -94,10 +92,8 @@ async fn find_home(cx: &mut TaskContext, volume: &str) -> Result<VolumeHome, Fai
 fn known_home(cx: &KernelContext, volume: &str) -> Option<VolumeHome> {
     let volumes = &cx.get::<Storage>().volumes;
     let id = volumes.volume_named(VolumeOwner::Users, volume).ok()?;
-    let writer = volumes.find_distributed(volume).map(|it| it.writer);
-    let reachable = writer.filter(|it| cx.get::<Cluster>().joined_nodes().contains(it));
     Some(VolumeHome {
-        node: reachable.unwrap_or_else(|| node(cx)),
+        node: writer_or_self(cx, volume),
         is_distributed: id.is_distributed(),
     })
 }
