@@ -173,8 +173,8 @@ async fn mapped_chunks(
     Ok(chunks)
 }
 
-pub(super) struct OutgoingMigration {
-    pub claim: VmClaim,
+pub(crate) struct OutgoingMigration {
+    pub(super) claim: VmClaim,
     stream: MigrationStream,
     /// The disks that are copied.
     disks: Vec<(DiskAddress, SizedVolume)>,
@@ -323,7 +323,7 @@ impl OutgoingMigration {
     }
 
     /// Sends rounds while the VM runs, until little remains.
-    pub(super) async fn pre_copy(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+    pub(crate) async fn pre_copy(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.sync(cx).await?;
 
         let mut shortest = COPY_TIMEOUT;
@@ -471,7 +471,7 @@ impl OutgoingMigration {
     }
 
     /// Makes sure that the VM never runs on this node again. Returns whether a user has paused it.
-    pub(super) fn give_up(&self, guests: &mut Guests) -> Result<bool, Failure> {
+    pub(crate) fn give_up(&self, guests: &mut Guests) -> Result<bool, Failure> {
         // Refuse if this node is shutting down. The node may already have pressed the VM's power button, and the guest
         // would then shut down on the destination.
         guests.check_node_stays_on()?;
@@ -483,7 +483,7 @@ impl OutgoingMigration {
     }
 
     /// Sends the `Commit` record with `number`, and waits until the destination runs the VM. Call after `give_up`.
-    pub(super) async fn commit(
+    pub(crate) async fn commit(
         &mut self,
         cx: &mut TaskContext,
         number: u64,
@@ -561,7 +561,7 @@ pub(super) struct OwnedRecord {
 }
 
 /// The destination's end of a migration's stream, for any kind of VM.
-pub(super) struct MigrationReceiver {
+pub(crate) struct MigrationReceiver {
     stream: MigrationStream,
     records: VmRecordBuffer,
     /// The volumes of the disks that are copied. Each is opened only once. A remount of the storage pool may lose
@@ -598,7 +598,7 @@ impl MigrationReceiver {
         Ok(bulk_streams(cx)?.write(self.stream.id, &answer.bytes)?)
     }
 
-    pub(super) fn refuse(&self, cx: &mut KernelContext, reason: &str) {
+    pub(crate) fn refuse(&self, cx: &mut KernelContext, reason: &str) {
         // Ignore errors, because the stream itself may have failed.
         let _ = self.answer(cx, VmRecordKind::Refused, reason);
     }
@@ -647,8 +647,9 @@ impl MigrationReceiver {
         Ok(())
     }
 
-    /// Passes forwarded frames to the VM `name` until the `Commit` record arrives. Returns that record's number.
-    pub(super) async fn wait_for_commit(
+    /// Tells the source that this node can run the VM `name`, and passes forwarded frames to it until the source has
+    /// given it up. Returns the number of the `Commit` record.
+    pub(crate) async fn wait_for_commit(
         &mut self,
         cx: &mut TaskContext,
         name: &str,

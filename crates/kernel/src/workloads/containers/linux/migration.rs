@@ -287,7 +287,7 @@ async fn send(
     mut outgoing: OutgoingSandbox,
 ) -> Result<MigrationOutcome, Failure> {
     let ticket = &transfer.ticket;
-    outgoing.pre_copy(cx).await?;
+    outgoing.migration.pre_copy(cx).await?;
     failpoint::pass(cx, MigrationStep::Copied).await;
     let is_settled = |it: &KernelContext| it.get::<Containers>().table.machines.is_settled(init);
     cx.wait_until(is_settled).await;
@@ -308,7 +308,7 @@ async fn send(
         let members = leaving_members(table, ticket)?;
         table.machines.leaving_init(&members)?;
         let mac = init.sandbox.mac(kernel)?;
-        outgoing.give_up(kernel)?;
+        outgoing.migration.give_up(kernel.get_mut())?;
         transfer.is_committed.set(true);
 
         let node = ticket.other_node;
@@ -318,7 +318,10 @@ async fn send(
         Ok::<_, Failure>(counts)
     })?;
     failpoint::pass(cx, MigrationStep::GivenUp).await;
-    let stats = outgoing.commit(cx, connections.reset).await?;
+    let stats = outgoing
+        .migration
+        .commit(cx, connections.reset as u64)
+        .await?;
 
     Ok(MigrationOutcome::Left(Some(MigrationStats {
         pause_ns: stats.downtime.as_nanos(),
@@ -466,13 +469,14 @@ async fn receive(
     let machine = match restored {
         Ok(machine) => machine,
         Err(failure) => {
-            cx.with(|kernel, _| incoming.refuse(kernel, &failure.text));
+            cx.with(|kernel, _| incoming.receiver.refuse(kernel, &failure.text));
             return Err(failure);
         }
     };
 
     transfer.paused_at.set(Some(cx.with(|it, _| it.now())));
-    let broken = incoming.wait_for_commit(cx, &init.sandbox).await?;
+    let machine_name = init.sandbox.name();
+    let broken = incoming.receiver.wait_for_commit(cx, machine_name).await? as usize;
     transfer.is_committed.set(true);
     failpoint::pass(cx, MigrationStep::Committed).await;
     take_disks_over(cx, &machine).await?;

@@ -16,8 +16,7 @@ use crate::storage::volume_client::{self, VolumeTransfer};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::vm::guest::{VmClaim, submit_transfer, with_guests};
 use crate::workloads::vm::migration::{
-    MigrationReceiver, MigrationStats, MigrationStream, OutgoingMigration, OwnedRecord,
-    bulk_streams,
+    MigrationReceiver, MigrationStream, OutgoingMigration, OwnedRecord, bulk_streams,
 };
 use crate::workloads::vm::pressure::RECLAIMING;
 use crate::workloads::vm::records::{FORMAT, VmRecordBuffer, VmRecordKind};
@@ -68,7 +67,7 @@ struct SavedSandbox {
 }
 
 pub(crate) struct OutgoingSandbox {
-    migration: OutgoingMigration,
+    pub migration: OutgoingMigration,
     /// The state of the vCPUs and devices, once the sandbox is suspended.
     board: Vec<u8>,
 }
@@ -121,10 +120,6 @@ impl OutgoingSandbox {
             migration: OutgoingMigration::with_stream(cx, claim, stream, disks, unsent),
             board: Vec::new(),
         }))
-    }
-
-    pub(crate) async fn pre_copy(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
-        self.migration.pre_copy(cx).await
     }
 
     /// Suspends the sandbox, sends the last round, and makes all writes to its volumes durable.
@@ -190,20 +185,6 @@ impl OutgoingSandbox {
         self.migration.sync(cx).await?;
         self.migration.forward_frames(cx).await
     }
-
-    /// Makes sure that the sandbox never runs on this node again.
-    pub(crate) fn give_up(&self, cx: &mut KernelContext) -> Result<(), Failure> {
-        self.migration.give_up(cx.get_mut()).map(drop)
-    }
-
-    /// Lets the destination run the sandbox, and waits until it does. `broken` is the number of lost connections.
-    pub(crate) async fn commit(
-        &mut self,
-        cx: &mut TaskContext,
-        broken: usize,
-    ) -> Result<MigrationStats, Failure> {
-        self.migration.commit(cx, broken as u64).await
-    }
 }
 
 /// A sandbox that is complete, and paused without disks.
@@ -217,7 +198,7 @@ pub(crate) struct ReceivedSandbox {
 }
 
 pub(crate) struct IncomingSandbox {
-    receiver: MigrationReceiver,
+    pub receiver: MigrationReceiver,
     read_only_slots: Vec<usize>,
 }
 
@@ -303,17 +284,6 @@ impl IncomingSandbox {
         })
     }
 
-    /// Tells the source that this node can run the sandbox, and waits until the source has given it up. Returns the
-    /// number of lost connections.
-    pub(crate) async fn wait_for_commit(
-        &mut self,
-        cx: &mut TaskContext,
-        sandbox: &Sandbox,
-    ) -> Result<usize, Failure> {
-        let broken = self.receiver.wait_for_commit(cx, &sandbox.name).await?;
-        Ok(broken as usize)
-    }
-
     /// Lets the sandbox run, and tells the source. All its disks must be attached.
     pub(crate) fn resume(&self, cx: &mut KernelContext, sandbox: &Sandbox) -> Result<(), Failure> {
         for &slot in &self.read_only_slots {
@@ -326,10 +296,6 @@ impl IncomingSandbox {
         // Ignore errors, because the sandbox no longer depends on the source.
         let _ = self.receiver.answer(cx, VmRecordKind::Done, "");
         Ok(())
-    }
-
-    pub(crate) fn refuse(&self, cx: &mut KernelContext, reason: &str) {
-        self.receiver.refuse(cx, reason);
     }
 }
 
