@@ -21,10 +21,11 @@ use crate::workloads::vm::settings::VmSettings;
 use crate::workloads::vm::{Guests, Lookup};
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::rc::{Rc, Weak};
+use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use rayos_base::digest::{Digest, Hasher};
+use rayos_base::task::LocalSemaphore;
 use rayos_base::time::{Duration, Instant};
 use rayos_boot::BundledFile;
 use rayos_init_protocol::{GuestRequest, RUNTIME_SIGNATURE, VERSION, encode};
@@ -66,10 +67,8 @@ pub(super) struct SandboxTemplate {
 #[derive(Default)]
 pub(crate) struct TemplateCache {
     current: Option<Rc<SandboxTemplate>>,
-    /// A lock that lets only one task at a time boot a template. The booting task holds the `Rc`, and other tasks wait
-    /// while that `Rc` exists. If the booting task is cancelled, the `Rc` is dropped, and a waiting task boots the
-    /// template.
-    booting: Weak<()>,
+    /// Lets only one task at a time boot a template. If that task is cancelled, a waiting task boots the template.
+    booting: LocalSemaphore<1>,
     unused_since: Option<Instant>,
     pub check_at: Option<Instant>,
 }
@@ -79,19 +78,15 @@ pub(super) async fn get_or_boot(
     settings: &VmSettings,
     runtime: &LinuxRuntime,
 ) -> Result<Rc<SandboxTemplate>, Failure> {
-    let is_free = |cx: &KernelContext| cx.get::<Guests>().template.booting.strong_count() == 0;
-    cx.poll_each_tick(|cx| is_free(cx).then_some(())).await;
+    let acquire = |cx: &mut KernelContext| cx.get::<Guests>().template.booting.try_acquire();
+    let _permit = cx.poll_each_tick(acquire).await;
     if let Some(template) = with_guests(cx, |it, _| it.template.current.clone())
         && template.digest == runtime.digest
         && template.settings == *settings
     {
         return Ok(template);
     }
-    let claim = Rc::new(());
-    with_guests(cx, |guests, _| {
-        guests.retire_template();
-        guests.template.booting = Rc::downgrade(&claim);
-    });
+    with_guests(cx, |guests, _| guests.retire_template());
     let template = Rc::new(Box::pin(SandboxTemplate::boot(cx, settings, runtime)).await?);
     with_guests(cx, |it, _| it.template.current = Some(template.clone()));
     Ok(template)
