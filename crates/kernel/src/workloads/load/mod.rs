@@ -66,7 +66,6 @@ pub struct Loads {
     runs: SortedMap<Tenant, LoadRun>,
     /// Buffers that are not in use by a disk.
     buffers: Vec<Buffer, LOAD_BUFFERS_MAX>,
-    buffers_total: usize,
     buffers_refused: u64,
 }
 
@@ -92,9 +91,7 @@ impl Loads {
     /// Adds a buffer for disk reads; each concurrent read needs one.
     pub fn add_buffer(&mut self, buffer: Buffer) {
         // Buffers beyond the capacity are not used.
-        if self.buffers.push(buffer).is_ok() {
-            self.buffers_total += 1;
-        }
+        let _ = self.buffers.push(buffer);
     }
 
     /// Starts a load, which replaces the tenant's previous load.
@@ -198,7 +195,7 @@ impl Loads {
     }
 
     pub fn usage(&self) -> Usage {
-        let used = self.buffers_total - self.buffers.len();
+        let used: usize = self.runs.values().map(|it| it.reads.len()).sum();
         usage!(LOAD_BUFFERS_MAX, used: used, refused: self.buffers_refused)
     }
 }
@@ -277,10 +274,8 @@ pub struct LoadRun {
     held: u64,
     /// The concurrency tickets of the operations that `held` counts.
     tickets: alloc::vec::Vec<ConcurrencyTicket>,
-    /// The tickets of pending reads, by sector.
-    read_tickets: Vec<(u64, ConcurrencyTicket), LOAD_BUFFERS_MAX>,
-    /// Number of pending reads.
-    in_flight: u64,
+    /// The sector and the ticket of each pending read. Each holds one of the buffers.
+    reads: alloc::vec::Vec<(u64, Option<ConcurrencyTicket>)>,
     next_sector: u64,
     done: u64,
     bytes: u64,
@@ -304,8 +299,7 @@ impl LoadRun {
             socket: None,
             held: 0,
             tickets: alloc::vec::Vec::with_capacity(LOAD_TICKETS_MAX),
-            read_tickets: Vec::new(),
-            in_flight: 0,
+            reads: alloc::vec::Vec::with_capacity(LOAD_BUFFERS_MAX),
             next_sector: 0,
             done: 0,
             bytes: 0,
@@ -324,7 +318,7 @@ impl LoadRun {
 
     /// Whether the load is running or has pending disk reads.
     pub const fn is_busy(&self) -> bool {
-        self.is_running() || self.in_flight > 0
+        self.is_running() || !self.reads.is_empty()
     }
 
     /// Releases the load's resources once its time is over. The counters are kept.
@@ -472,27 +466,17 @@ impl LoadRun {
             return None;
         }
 
-        if let Some(ticket) = ticket {
-            let pushed = self.read_tickets.push((sector, ticket));
-            invariant!(
-                pushed.is_ok(),
-                "more reads are in flight than there are buffers"
-            );
-        }
+        self.reads.push((sector, ticket));
         self.next_sector = sector + READ_SECTORS;
-        self.in_flight += 1;
         Some(())
     }
 
     /// Handles the completion of a read.
     pub fn on_read(&mut self, done: &IoCompletion, handlers: &mut DeviceHandlers) {
         let sector = done.request.sector;
-        let mut tickets = self.read_tickets.iter();
-        let index = tickets.position(|(of, _)| *of == sector);
-        let ticket = index.and_then(|index| self.read_tickets.remove(index));
-        let ticket = ticket.map(|(_, ticket)| ticket);
+        let index = self.reads.iter().position(|(of, _)| *of == sector);
+        let ticket = index.and_then(|index| self.reads.remove(index).1);
         handlers.release(self.spec.tenant, read_at(sector), ticket);
-        self.in_flight = self.in_flight.saturating_sub(1);
         // Reads that complete after the end do not count.
         match &done.result {
             Ok(()) if self.is_running() => {
