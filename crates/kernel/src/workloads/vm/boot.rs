@@ -9,7 +9,7 @@ use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::support_files;
 use alloc::boxed::Box;
 use rayos_base::digest::{Digest, HashedBytes, Hasher};
-use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_service_spec::VmSpec;
@@ -20,39 +20,24 @@ const BIOS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of chunks of a boot file that one tick loads.
 const CHUNKS_PER_TICK: usize = 4;
 
-/// The task that creates a VM's memory, vCPUs and devices, and loads its boot files. Dropping this cancels it.
-pub(super) struct BootTask {
-    pub ended: Receiver<Result<(), Failure>>,
-    loaded: Receiver<(VmParts, Digest)>,
-}
+/// The result of a boot task: the VM, ready to run, and the digest of what it boots. Dropping this cancels the task.
+pub(super) type BootTask = Receiver<Result<(VmParts, Digest), Failure>>;
 
-impl BootTask {
-    pub(super) fn start(cx: &mut KernelContext, settings: VmSettings) -> Self {
-        let has_kernel = !settings.spec.kernel.is_empty();
-        let timeout = if has_kernel { NO_TIMEOUT } else { BIOS_TIMEOUT };
-        let (sender, loaded) = channel();
-        let ended = cx.start_task(timeout, async move |mut cx| {
-            let memory = GuestMemory::new(settings.spec.memory_bytes)?;
-            let mut parts = cx.with(|kernel, _| assemble(kernel, &settings, memory))?;
-            let digest = if has_kernel {
-                load_linux(&mut cx, &settings.spec, &mut parts).await?
-            } else {
-                Box::pin(load_firmware(&mut cx, &mut parts)).await?
-            };
-            sender.send((parts, digest));
-            Ok(())
-        });
-        Self { ended, loaded }
-    }
+/// Starts the task that creates a VM's memory, vCPUs and devices, and loads its boot files.
+pub(super) fn start(cx: &mut KernelContext, settings: VmSettings) -> BootTask {
+    let has_kernel = !settings.spec.kernel.is_empty();
+    let timeout = if has_kernel { NO_TIMEOUT } else { BIOS_TIMEOUT };
 
-    /// Returns the VM, ready to run, and the digest of what it boots. Returns `None` until the task has ended.
-    pub(super) fn try_join(&self) -> Result<Option<(VmParts, Digest)>, Failure> {
-        let Some(ended) = self.ended.try_recv() else {
-            return Ok(None);
+    cx.start_task(timeout, async move |mut cx| {
+        let memory = GuestMemory::new(settings.spec.memory_bytes)?;
+        let mut parts = cx.with(|kernel, _| assemble(kernel, &settings, memory))?;
+        let digest = if has_kernel {
+            load_linux(&mut cx, &settings.spec, &mut parts).await?
+        } else {
+            Box::pin(load_firmware(&mut cx, &mut parts)).await?
         };
-        ended??;
-        Ok(self.loaded.try_recv().transpose()?)
-    }
+        Ok((parts, digest))
+    })
 }
 
 async fn load_firmware(cx: &mut TaskContext, parts: &mut VmParts) -> Result<Digest, Failure> {

@@ -10,7 +10,7 @@
 //!
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
-use super::boot::BootTask;
+use super::boot::{self, BootTask};
 use super::pressure::{RECLAIM_TIMEOUT, RECLAIMING};
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::sandbox::DamagedVolume;
@@ -331,7 +331,7 @@ impl VmLaunch {
 
     pub(super) fn due(&self) -> Option<Instant> {
         match &self.task {
-            Some(task) => task.ended.is_ready().then_some(Instant::ZERO),
+            Some(task) => task.is_ready().then_some(Instant::ZERO),
             None => Some(self.reclaim_deadline.unwrap_or(Instant::ZERO)),
         }
     }
@@ -404,16 +404,16 @@ impl Guests {
             return;
         };
         let deadline = *launch.reclaim_deadline.get_or_insert(now + RECLAIM_TIMEOUT);
-        let stepped = match room {
+        let loaded = match room {
             Ok(()) => {
-                let start = || BootTask::start(cx, guest.settings.clone());
-                launch.task.get_or_insert_with(start).try_join()
+                let start = || boot::start(cx, guest.settings.clone());
+                match launch.task.get_or_insert_with(start).try_recv() {
+                    Some(result) => result.unwrap_or_else(|cancelled| Err(cancelled.into())),
+                    None => return,
+                }
             }
             Err(RECLAIMING) if now < deadline => return,
             Err(_) => Err(NO_MEMORY.into()),
-        };
-        let Some(loaded) = stepped.transpose() else {
-            return;
         };
 
         let name = guest.settings.name.clone();
