@@ -5,6 +5,7 @@ use super::catalog::aliases::{self, Candidate};
 use super::catalog::suggest::{did_you_mean, unknown_name};
 use crate::subsystem::{Action, ArgumentKind, Call, Command, Failure, FullCommandName, UsageLine};
 use crate::workloads::containers::service::record::service_of_container;
+use crate::workloads::name::DockerName;
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::ToString;
@@ -29,9 +30,9 @@ impl ResolvedCommand<'_> {
     pub(super) fn resolve_services(&mut self, config: &Configuration) {
         for (word, argument) in self.arguments.iter_mut().zip(self.action.arguments) {
             if matches!(argument.kind, ArgumentKind::Service)
-                && let Some(service) = service_of_container(config, word)
+                && let Some(service) = service_of_container(config, &DockerName::new(&**word))
             {
-                *word = Cow::Owned(service);
+                *word = Cow::Owned(service.as_str().into());
             }
         }
     }

@@ -20,7 +20,7 @@ use crate::workloads::containers::volumes::catalog::{
     VolumeEntry, VolumeResource, client_directory, set_client_directory,
 };
 use crate::workloads::containers::{ContainerSettings, Rehearsal};
-use crate::workloads::name::Name;
+use crate::workloads::name::{DockerName, Name};
 use crate::workloads::schedule::inventory::ContainerView;
 use crate::workloads::volumes;
 use crate::workloads::volumes::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
@@ -386,7 +386,7 @@ impl MountPlan {
         self.check_project(name, volume.resource.project.as_deref())
     }
 
-    fn check_project(&self, name: &str, owner: Option<&str>) -> Result<(), ApiError> {
+    fn check_project(&self, name: &DockerName, owner: Option<&str>) -> Result<(), ApiError> {
         match owner {
             Some(owner) if ProjectName::parse(owner) != self.project => Err(ApiError::conflict(
                 format!("{name} belongs to the project {owner}, and projects share no volumes"),

@@ -57,7 +57,7 @@ pub(super) fn find_network<'a>(
 ) -> Result<&'a NetworkView, ApiError> {
     let visible = || all.values().filter(|it| is_visible(scope, it));
     let by_id = Vec::from_iter(visible().filter(|it| it.id().starts_with(reference)));
-    let by_name = Vec::from_iter(visible().filter(|it| it.resource.name == reference));
+    let by_name = Vec::from_iter(visible().filter(|it| it.resource.name.as_str() == reference));
     match (&by_id[..], &by_name[..]) {
         (&[network], _) if network.id() == reference => Ok(network),
         (_, &[network]) | (&[network], &[]) => Ok(network),
@@ -489,7 +489,7 @@ pub(super) fn address(
 
 fn virtual_address(config: &Configuration, view: &ContainerView) -> Ipv4Addr {
     let name = if view.settings.is_retained {
-        &view.name
+        view.name.as_str()
     } else {
         &view.service
     };
@@ -517,7 +517,7 @@ fn endpoints(config: &Configuration, view: &ContainerView) -> Value {
         .concat();
         let links = Vec::from_iter(membership.links.iter().map(link_text));
         let driver_options = view.requested.driver_options.get(&network.key);
-        endpoints[&network.resource.name] = json!({
+        endpoints[network.resource.name.as_str()] = json!({
             "NetworkID": network.id(),
             "Aliases": list_or_null(aliases),
             "Links": list_or_null(links),
@@ -574,7 +574,8 @@ pub(super) fn describe_lan(
         let network =
             NetworkView::of_member(cx.config.current(), &view.settings, &membership.network);
         if network.key == HOST_NETWORK || network.resource.lan {
-            let endpoint = &mut answer["NetworkSettings"]["Networks"][&network.resource.name];
+            let endpoint =
+                &mut answer["NetworkSettings"]["Networks"][network.resource.name.as_str()];
             endpoint["IPAddress"] = address.to_string().into();
             endpoint["MacAddress"] = mac.to_string().into();
         }

@@ -6,6 +6,7 @@ use super::networking::{self, find_network, is_visible};
 use crate::security::users::Scope;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::network::resource::ContainerNetworkResource;
+use crate::workloads::name::DockerName;
 use crate::workloads::networking::networks::{self, NetworkView};
 use crate::workloads::operations::container;
 use crate::workloads::schedule::inventory::{self, ContainerView};
@@ -139,7 +140,7 @@ async fn list(
             "custom"
         };
         let is_dangling = !network.is_built_in() && !used.contains(&network.key);
-        let is_match = filters.matches_pattern("name", &resource.name)
+        let is_match = filters.matches_pattern("name", resource.name.as_str())
             && filters.matches_pattern("id", &network.id())
             && filters.matches("driver", |it| it == driver(network))
             && filters.matches("scope", |it| it == "local")
@@ -160,7 +161,7 @@ fn inspect(
     network: &NetworkView,
 ) -> Result<(), ApiError> {
     if !matches!(exchange.query().get("scope"), None | Some("" | "local")) {
-        return Err(networking::not_found(&network.resource.name));
+        return Err(networking::not_found(network.resource.name.as_str()));
     }
     let mut answer = to_json(network);
     for container in &snapshot.containers {
@@ -206,7 +207,7 @@ pub(super) async fn create(
 
     let now = cx.with(|kernel, _| kernel.clock.at(kernel.now()));
     let resource = ContainerNetworkResource {
-        name: name.into(),
+        name: DockerName::new(name),
         project,
         internal: request.is_internal,
         lan: request.is_on_lan,

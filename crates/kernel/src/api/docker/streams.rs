@@ -381,7 +381,12 @@ async fn stats(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Api
 
     exchange.start_stream(JSON_CONTENT_TYPE);
     loop {
-        let stats = streams::stats_json(&view.id, &view.name, latest.as_ref(), previous.as_ref());
+        let stats = streams::stats_json(
+            &view.id,
+            view.name.as_str(),
+            latest.as_ref(),
+            previous.as_ref(),
+        );
         exchange.write_json(cx, &stats).await?;
         if !is_stream {
             return Ok(());

@@ -12,6 +12,7 @@ use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::volumes::catalog::{
     self, ANONYMOUS_LABEL, VolumeEntry, VolumeResource,
 };
+use crate::workloads::name::DockerName;
 use crate::workloads::schedule::inventory;
 use crate::workloads::volumes;
 use alloc::boxed::Box;
@@ -59,7 +60,7 @@ impl VolumeTable {
         if name.is_empty() {
             return None;
         }
-        let named = self.visible().find(|it| it.resource.name == name);
+        let named = self.visible().find(|it| it.resource.name.as_str() == name);
         named.or_else(|| self.visible().find(|it| it.key.as_str() == name))
     }
 
@@ -73,7 +74,7 @@ impl VolumeTable {
         driver_options: DriverOptions,
     ) -> Result<VolumeEntry, ApiError> {
         let mut resource = VolumeResource {
-            name: name.into(),
+            name: DockerName::new(name),
             project: project.map(ToString::to_string),
             labels,
             driver_options,
@@ -85,7 +86,7 @@ impl VolumeTable {
 
         if name.is_empty() {
             let id: [u8; 32] = cx.with(|cx, _| cx.random_bytes());
-            resource.name = Hex(&id).to_string();
+            resource.name = DockerName::new(Hex(&id).to_string());
             resource
                 .labels
                 .insert(ANONYMOUS_LABEL.into(), String::new());
@@ -108,7 +109,7 @@ impl VolumeTable {
         for other in self
             .all
             .iter()
-            .filter(|it| it.key == entry.key || it.resource.name == name)
+            .filter(|it| it.key == entry.key || it.resource.name.as_str() == name)
         {
             // Refuse a name that is in use. There is one exception: if an existing volume has the same key but no
             // resource, this request adopts it, with its data. That volume must be unused, or belong to the same
@@ -207,7 +208,7 @@ async fn list(
         }
         let is_match = dangling.is_none_or(|it| it == volume.users.is_empty())
             && filters.matches("driver", |it| it == DRIVER)
-            && filters.matches_pattern("name", &volume.resource.name)
+            && filters.matches_pattern("name", volume.resource.name.as_str())
             && has_labels(volume, &filters);
         if is_match {
             listed.push(volume);

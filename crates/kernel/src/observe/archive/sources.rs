@@ -11,7 +11,7 @@ use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::volumes::catalog::{VolumeResource, key_of_storage};
 use crate::workloads::schedule::inventory::{self, ContainerKind};
 use crate::workloads::schedule::usage::{self, DockerServices};
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use rayos_base::measurement::Value::{Counter, Distribution, Gauge};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource};
@@ -81,7 +81,7 @@ impl Owners {
             self.add_service(config, &view.service, &view.settings);
             self.services
                 .aliases
-                .insert(view.name.clone(), view.service.clone());
+                .insert(view.name.to_string(), view.service.clone());
             if view.kind == ContainerKind::Retained {
                 let compose_service = view.settings.compose_service(&view.labels);
                 if let Some(name) = &compose_service {
@@ -121,7 +121,9 @@ impl Owners {
         let project = volume.project.as_deref().and_then(ProjectName::parse);
         self.volumes
             .add(key, project.as_ref().map(ProjectName::as_str));
-        self.volumes.aliases.insert(volume.name, key.into());
+        self.volumes
+            .aliases
+            .insert(volume.name.to_string(), key.into());
     }
 
     pub(super) fn has_project(&self, project: &str) -> bool {

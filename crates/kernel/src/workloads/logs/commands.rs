@@ -9,6 +9,7 @@ use crate::cluster::streams::{local_node, report_unanswered};
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
 use crate::workloads::containers::service::record::listed_name;
+use crate::workloads::name::DockerName;
 use crate::workloads::stdout::log_time_ns;
 use alloc::boxed::Box;
 use alloc::format;
@@ -82,12 +83,13 @@ fn parse(cx: &KernelContext, source: LogSelector, words: &[&str]) -> Result<LogO
 }
 
 fn container_logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = listed_name(cx, call.arguments[0]);
-    let source = cx.get_mut::<Containers>().table.find(&name)?.log_selector();
+    let listed = listed_name(cx, &DockerName::new(call.arguments[0]));
+    let name = listed.as_deref().unwrap_or(call.arguments[0]);
+    let source = cx.get_mut::<Containers>().table.find(name)?.log_selector();
     let LogOptions {
         mut request, since, ..
     } = parse(cx, source, &call.arguments[1..])?;
-    request.container = Some(name);
+    request.container = Some(name.into());
     request.query.has_exits = false;
     if !request.follows {
         request.query.row_bytes = Some(PLAIN_ROW_BYTES);

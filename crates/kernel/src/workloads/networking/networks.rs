@@ -12,6 +12,7 @@ use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::network::peers::{BRIDGE_NETWORK, NO_NETWORK};
 use crate::workloads::containers::network::resource::{ContainerNetworkResource, NETWORKS_MAX};
 use crate::workloads::containers::service::{all_containers, all_services};
+use crate::workloads::name::DockerName;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -71,7 +72,7 @@ impl NetworkView {
     /// Returns a network that has only a name, with no project and no stored resource.
     pub(crate) fn named(key: &str) -> Self {
         let resource = ContainerNetworkResource {
-            name: key.into(),
+            name: DockerName::new(key),
             internal: key == NO_NETWORK,
             ..ContainerNetworkResource::default()
         };
@@ -97,7 +98,7 @@ impl NetworkView {
             .project
             .as_deref()
             .and_then(ProjectName::parse);
-        project.is_some_and(|it| it.is_prefix_of(&self.resource.name))
+        project.is_some_and(|it| it.is_prefix_of(self.resource.name.as_str()))
     }
 
     /// Whether a container of `project` may join this network.
@@ -107,7 +108,7 @@ impl NetworkView {
     /// the name of the network's project, as in `shop_proxy`, and not with their own.
     pub(crate) fn admits(&self, project: Option<&ProjectName>) -> bool {
         let is_own = self.resource.project.as_deref() == project.map(ProjectName::as_str);
-        let seems_own = project.is_some_and(|it| it.is_prefix_of(&self.resource.name));
+        let seems_own = project.is_some_and(|it| it.is_prefix_of(self.resource.name.as_str()));
         is_own || !self.resource.confined || (self.is_named_after_project() && !seems_own)
     }
 
@@ -159,7 +160,7 @@ impl NetworkView {
         let short = project.short_name(key);
         let mut view = Self::named(key);
         let resource = &mut view.resource;
-        resource.name = format!("{project}_{short}");
+        resource.name = DockerName::new(format!("{project}_{short}"));
         resource.project = Some(project.to_string());
         resource
             .labels

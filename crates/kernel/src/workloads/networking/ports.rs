@@ -26,7 +26,7 @@ use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource, all_containers};
 use crate::workloads::demand::Demand;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::report::Report;
@@ -357,7 +357,7 @@ pub(crate) fn container_names(config: &Configuration) -> NamesByService {
         {
             let compose_service = definition.settings.compose_service(&record.labels);
             let names = ContainerNames {
-                name: record.name.clone(),
+                name: record.name.to_string(),
                 short_id: record.id.chars().take(SHORT_ID_DIGITS).collect(),
                 mesh_service: compose_service.as_deref().unwrap_or(service).into(),
             };

@@ -21,6 +21,7 @@ use crate::workloads::containers::service::record::service_with_container;
 use crate::workloads::containers::service::{
     ReplicaChange, ServiceDefinition, ServiceKind, ServiceResource,
 };
+use crate::workloads::name::DockerName;
 use crate::workloads::schedule::changes::{commit, ensure_diststore};
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use crate::workloads::schedule::rollout::wait_for;
@@ -49,7 +50,7 @@ pub(crate) enum OperationError {
     /// The container has been removed meanwhile.
     Removed,
     /// Another container has this name.
-    NameInUse(String),
+    NameInUse(DockerName),
     Failed(Failure),
 }
 
@@ -70,7 +71,7 @@ pub(crate) type ContainerEdit<'a> = dyn FnMut(&mut Configuration, &mut Container
 pub(crate) fn new_record(cx: &mut KernelContext, name: &str) -> ContainerRecord {
     let id = Hex(&cx.random_bytes::<32>()).to_string();
     ContainerRecord {
-        name: name.trim_prefix('/').into(),
+        name: DockerName::new(name.trim_prefix('/')),
         created_unix_ns: cx.unix_ns(),
         id,
         ..ContainerRecord::default()
@@ -146,14 +147,14 @@ pub(crate) async fn rename(
     view: &ContainerView,
     name: &str,
 ) -> OperationResult {
-    let name = name.trim_prefix('/');
-    check_name_is_unlisted(cx, name)?;
+    let name = DockerName::new(name.trim_prefix('/'));
+    check_name_is_unlisted(cx, &name)?;
 
     configure(cx, change, Binding::Cluster, &mut |config, _| {
-        check_name_is_free(config, name)?;
+        check_name_is_free(config, &name)?;
         let (resource, mut record) = retained_resource(config, view)?;
         let mut definition = resource.definition(config, Binding::Cluster, &view.service)?;
-        record.name = name.into();
+        record.name = name.clone();
         record.check()?;
 
         if record.run == 0 {
@@ -611,17 +612,17 @@ fn put(
     Ok(())
 }
 
-fn check_name_is_unlisted(cx: &mut TaskContext, name: &str) -> OperationResult {
-    let has_name = |it: &ContainerView| it.kind != ContainerKind::Retained && it.name == name;
+fn check_name_is_unlisted(cx: &mut TaskContext, name: &DockerName) -> OperationResult {
+    let has_name = |it: &ContainerView| it.kind != ContainerKind::Retained && it.name == *name;
     if cx.with(|kernel, _| inventory::containers(kernel).any(has_name)) {
-        return Err(OperationError::NameInUse(name.into()));
+        return Err(OperationError::NameInUse(name.clone()));
     }
     Ok(())
 }
 
-fn check_name_is_free(config: &Configuration, name: &str) -> OperationResult {
+fn check_name_is_free(config: &Configuration, name: &DockerName) -> OperationResult {
     if service_with_container(config, name).is_some() {
-        return Err(OperationError::NameInUse(name.into()));
+        return Err(OperationError::NameInUse(name.clone()));
     }
     Ok(())
 }

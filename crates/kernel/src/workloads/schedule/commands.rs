@@ -489,7 +489,7 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
     let resource = ServiceResource::get(cx.config.current(), Binding::Cluster, name);
     if let Some(record) = resource.and_then(|it| it.kind.into_record()) {
-        fields.text("docker_name", &record.name);
+        fields.text("docker_name", record.name.as_str());
     }
     fields
         .value("memory_bytes", needs.resources.memory_bytes)

@@ -231,7 +231,7 @@ fn published_ports(
 
 fn container_name(config: &Configuration, key: &ResourceKey) -> Option<String> {
     let resource = ServiceResource::get(config, Binding::Cluster, &key.name)?;
-    Some(resource.kind.into_record()?.name)
+    Some(resource.kind.into_record()?.name.to_string())
 }
 
 /// Refuses a new container name that belongs to somebody else's project. Container names are unique in the cluster, so

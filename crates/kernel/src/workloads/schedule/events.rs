@@ -16,7 +16,7 @@ use crate::workloads::containers::service::record::{Labels, label_bytes};
 use crate::workloads::networking::networks::NetworkView;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use rayos_config::Configuration;
 use rayos_planner::run::{Health, RunState, RunStatus};
 use serde_json::Value;
@@ -231,7 +231,7 @@ impl EventLog {
             kind: "container",
             action,
             id: view.id.clone(),
-            name: view.name.clone(),
+            name: view.name.to_string(),
             project: view.project.clone(),
             image: Some(view.settings.image.clone()),
             labels: view.labels.clone(),

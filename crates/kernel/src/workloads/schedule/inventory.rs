@@ -18,6 +18,7 @@ use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::service::record::{key_of, service_name};
 use crate::workloads::containers::{ContainerSettings, Containers};
+use crate::workloads::name::DockerName;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
@@ -244,8 +245,8 @@ pub(crate) fn lookup<'a>(
     let name = reference.trim_prefix('/');
     let tests: [&dyn Fn(&ContainerView) -> bool; 4] = [
         &|it| it.id == reference,
-        &|it| it.name == name && it.kind == ContainerKind::Retained,
-        &|it| it.name == name,
+        &|it| it.name.as_str() == name && it.kind == ContainerKind::Retained,
+        &|it| it.name.as_str() == name,
         &|it| !reference.is_empty() && it.id.starts_with(reference),
     ];
     for test in tests {
@@ -273,11 +274,11 @@ pub(super) fn identify_container(
         it.kind == ContainerKind::Retained
             && it.service.as_str() != service
             && it.project.as_deref() == project
-            && lasting_name(&it.name) == name
+            && lasting_name(it.name.as_str()) == name
     });
 
     let project = project.and_then(ProjectName::parse);
-    let subject = service_name(project.as_ref(), name);
+    let subject = service_name(project.as_ref(), &DockerName::new(name));
     ContainerIdentity {
         subject: subject.as_ref().map_or(service, |it| it.as_str()).into(),
         twin_created_unix_ns: twin.map(|it| it.created_unix_ns),

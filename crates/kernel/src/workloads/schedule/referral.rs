@@ -7,6 +7,7 @@ use super::{Lookup, node};
 use crate::subsystem::{CommandRequest, KernelContext};
 use crate::workloads::containers::Containers;
 use crate::workloads::containers::service::record::listed_name;
+use crate::workloads::name::DockerName;
 use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::String;
@@ -79,8 +80,8 @@ fn missing_workload<'a>(cx: &KernelContext, request: &CommandRequest<'a>) -> Opt
     let is_here = match request.command.name {
         // These two also accept Docker's name for a container, which is often the name of its service as well.
         "containers" if matches!(action.name, "exec" | "logs") => {
-            let listed = listed_name(cx, name);
-            cx.get::<Containers>().table.get(&listed).is_some()
+            let listed = listed_name(cx, &DockerName::new(name));
+            listed.is_some() || cx.get::<Containers>().table.get(name).is_some()
         }
         "containers" => cx.get::<Containers>().table.get(name).is_some(),
         "vm" => cx.get::<Guests>().contains(name),

@@ -389,10 +389,9 @@ fn known_projects(config: &Configuration, services: &[ConfiguredService]) -> Kno
     all.extend(volumes.filter_map(|(_, it)| it.project));
 
     let mut network_names = SortedMap::new();
-    for (key, mut network) in config.all::<ContainerNetworkResource>() {
+    for (key, network) in config.all::<ContainerNetworkResource>() {
         all.extend(network.project);
-        network.name.make_ascii_lowercase();
-        network_names.insert(key.into(), network.name);
+        network_names.insert(key.into(), network.name.as_str().to_ascii_lowercase());
     }
     KnownProjects {
         all,

@@ -8,6 +8,7 @@
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::service::record::{Labels, key_of};
+use crate::workloads::name::DockerName;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
@@ -35,7 +36,7 @@ pub(crate) struct ContainerView {
     /// The container's ID for Docker's clients: 64 hexadecimal digits.
     pub id: String,
     /// The container's name for Docker's clients, without a leading slash.
-    pub name: String,
+    pub name: DockerName,
     pub kind: ContainerKind,
     pub service: String,
     /// The container's number within its service, as in `web-2`. It is one of the service's `replica_numbers`.
@@ -83,7 +84,7 @@ impl ContainerView {
 
         let mut view = Self {
             id: String::new(),
-            name: name.into(),
+            name: DockerName::new(name),
             kind: ContainerKind::Bound,
             service: name.into(),
             number: 1,
@@ -128,7 +129,7 @@ impl ContainerView {
             let mut replica = view.clone();
             replica.kind = ContainerKind::Replica(index);
             replica.number = number;
-            replica.name = format!("{name}-{number}");
+            replica.name = DockerName::new(format!("{name}-{number}"));
             replica.is_enabled = index < resource.replicas;
             replica.derive_identity();
             replica

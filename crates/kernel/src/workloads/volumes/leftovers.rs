@@ -16,7 +16,7 @@ use crate::workloads::schedule::changes::commit;
 use crate::workloads::schedule::inventory::Inventory;
 use crate::workloads::schedule::{Scheduler, node};
 use crate::workloads::vm::sandbox::{RootDisk, change_pool};
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
@@ -82,7 +82,7 @@ fn oversized_container(inventory: &Inventory, cx: &KernelContext) -> Option<Stri
     roots_filling_pool(cx).into_iter().find_map(|root| {
         let mut views = inventory.containers();
         let view = views.find(|it| RootDisk::retained_name(&it.id, &it.settings.digest) == root)?;
-        Some(view.name.clone())
+        Some(view.name.to_string())
     })
 }
 

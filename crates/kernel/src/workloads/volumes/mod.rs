@@ -113,7 +113,7 @@ pub(crate) async fn delete_anonymous(
     }
     for volume in cx.with(|kernel, _| catalog::list(kernel)) {
         let was_mounted = mounts.iter().any(|it| it.volume == volume.key);
-        let was_named = has_asked_for(&volume.resource.name) || has_asked_for(&volume.key);
+        let was_named = has_asked_for(volume.resource.name.as_str()) || has_asked_for(&volume.key);
         if was_mounted
             && !was_named
             && volume.resource.is_anonymous()

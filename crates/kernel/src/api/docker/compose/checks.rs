@@ -8,6 +8,7 @@ use crate::api::docker::mounts::mount_points;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::volumes::anonymous::unmounted_image_paths;
+use crate::workloads::name::DockerName;
 use crate::workloads::networking::compose_ports::PortTable;
 use crate::workloads::operations::container::OperationError;
 use crate::workloads::schedule::inventory::{self, ContainerView};
@@ -106,7 +107,7 @@ pub(super) async fn check_conflicts(
         cx.yield_now().await;
         let explain = |error: ApiError| service.failure(&failure_of(error));
         for number in service.numbers(&members) {
-            let name = service.request.container_name(number);
+            let name = DockerName::new(service.request.container_name(number));
             if other_names.contains(&name) {
                 return Err(explain(OperationError::NameInUse(name).into()));
             }

@@ -15,6 +15,7 @@ use crate::subsystem::{ConfigChange, Failure, Permit, TaskContext};
 use crate::workloads::containers::images::archive::{HEADER_BYTES, TarHeader};
 use crate::workloads::containers::service::record::is_one_off;
 use crate::workloads::containers::volumes::catalog::VolumeResource;
+use crate::workloads::name::DockerName;
 use crate::workloads::operations::container::{remove, remove_duplicate};
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use crate::workloads::schedule::rollout::wait_for_run;
@@ -79,7 +80,10 @@ impl Member {
     }
 
     /// Returns Docker's name of each anonymous volume of the container, with the volume's mount.
-    pub(super) fn anonymous_volumes(&self, cx: &mut TaskContext) -> Vec<(String, &VolumeMount)> {
+    pub(super) fn anonymous_volumes(
+        &self,
+        cx: &mut TaskContext,
+    ) -> Vec<(DockerName, &VolumeMount)> {
         let settings = &self.view.settings;
         let mut volumes = Vec::new();
         for mount in &settings.spec.mounts.volumes {
@@ -291,7 +295,7 @@ impl Client {
         name: &str,
     ) -> Result<(), Failure> {
         let view = self.find(cx, id).await?;
-        if view.name == name {
+        if view.name.as_str() == name {
             return Ok(());
         }
 
@@ -333,7 +337,7 @@ impl Client {
         goal: RunGoal,
     ) -> Result<(), Failure> {
         let view = self.find(cx, id).await?;
-        match wait_for_run(cx, &view.service, &view.name, goal).await? {
+        match wait_for_run(cx, &view.service, view.name.as_str(), goal).await? {
             Some(why) => Err(why.into()),
             None => Ok(()),
         }

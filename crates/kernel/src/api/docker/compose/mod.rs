@@ -224,7 +224,7 @@ impl Outcome<'_> {
                 && !view.is_enabled
                 && let Err(why) = Box::pin(client.start(cx, &view)).await
             {
-                self.failures.push(in_context(&view.name, &why));
+                self.failures.push(in_context(view.name.as_str(), &why));
             }
         }
     }
@@ -406,7 +406,7 @@ async fn create_networks(
         let mut visible = all
             .values()
             .filter(|it| super::networking::is_visible(scope, it));
-        if !visible.any(|it| it.resource.name == *name) {
+        if !visible.any(|it| it.resource.name.as_str() == name) {
             let result = client
                 .create_network(cx, name, body_of("network", request)?)
                 .await;

@@ -246,7 +246,7 @@ impl<'a> ServiceUpdate<'a> {
         for other in duplicates.filter(|it| !is_needed(it)) {
             Box::pin(client.remove(cx, &other.id, Some(&kept.id))).await?;
         }
-        if kept.name != name {
+        if kept.name.as_str() != name {
             Box::pin(client.rename(cx, &kept.id, &name)).await?;
         }
 
@@ -453,7 +453,7 @@ fn aside_prefix(view: &ContainerView) -> String {
 }
 
 fn is_set_aside(view: &ContainerView) -> bool {
-    view.name.starts_with(aside_prefix(view).as_str())
+    view.name.as_str().starts_with(&aside_prefix(view))
 }
 
 /// Whether the container runs, or the cluster is about to restart it.

@@ -1,6 +1,6 @@
 //! A network of containers, as the configuration has it.
 
-use crate::workloads::name::{self, NAME_BYTES_MAX};
+use crate::workloads::name::{self, DockerName, NAME_BYTES_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ pub(crate) const NETWORKS_MAX: usize = SCHEDULED_SERVICES_MAX;
 #[serde(default)]
 pub(crate) struct ContainerNetworkResource {
     /// Docker's name, such as `shop_default`.
-    pub name: String,
+    pub name: DockerName,
     pub project: Option<String>,
     pub internal: bool,
     /// Whether its driver is macvlan or ipvlan. Its containers then get addresses on the LAN.
@@ -46,15 +46,16 @@ impl ContainerNetworkResource {
     /// Returns the network's key, which services give to `--join`. For example, the network `shop_default` of the
     /// project `shop` has the key `shop-default`.
     pub(crate) fn key(&self) -> Result<String, Failure> {
-        let digest = Hex(&sha256(&[self.name.as_bytes()])[..8]).to_string();
-        let Some(text) = &self.project else {
-            let is_plain = name::parse(&self.name).is_some() && !self.name.contains('-');
-            return Ok(if is_plain { self.name.clone() } else { digest });
+        let text = self.name.as_str();
+        let digest = Hex(&sha256(&[text.as_bytes()])[..8]).to_string();
+        let Some(owner) = &self.project else {
+            let is_plain = name::parse(text).is_some() && !text.contains('-');
+            return Ok(if is_plain { text.into() } else { digest });
         };
-        let project = ProjectName::parse(text).ok_or("invalid project name")?;
-        let spelling = self.labels.get(PROJECT_LABEL).unwrap_or(text);
-        let short = self.name.strip_prefix(&format!("{spelling}_"));
-        let key = project.qualify_within(short.unwrap_or(&self.name), NAME_BYTES_MAX);
+        let project = ProjectName::parse(owner).ok_or("invalid project name")?;
+        let spelling = self.labels.get(PROJECT_LABEL).unwrap_or(owner);
+        let short = text.strip_prefix(&format!("{spelling}_"));
+        let key = project.qualify_within(short.unwrap_or(text), NAME_BYTES_MAX);
         let key = key.or_else(|_| project.qualify_within(&digest, NAME_BYTES_MAX))?;
         Ok(key.to_string())
     }

@@ -6,9 +6,11 @@ use crate::subsystem::*;
 use crate::workloads::containers::images::command_task;
 use crate::workloads::containers::service::record::listed_name;
 use crate::workloads::containers::{Containers, Lookup};
+use crate::workloads::name::DockerName;
 use crate::workloads::stdout::{OutputStream, StdoutBuffer};
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::console::Console;
 use rayos_base::report::{Report, Value};
@@ -50,7 +52,8 @@ fn health(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, spec) =
         crate::workloads::containers::service::docker_syntax::parse_exec(call.arguments)?;
-    let name = listed_name(kernel, name);
+    let listed = listed_name(kernel, &DockerName::new(name));
+    let name = String::from(listed.as_deref().unwrap_or(name));
 
     if let Some(size) = spec.io.terminal {
         return Ok(CommandOutcome::Attach(Box::new(ExecTerminal {

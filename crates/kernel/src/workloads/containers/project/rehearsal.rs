@@ -15,7 +15,7 @@ use crate::workloads::containers::service::record::{Labels, is_one_off};
 use crate::workloads::containers::volumes::catalog::{
     VolumeResource, client_directory, set_client_directory,
 };
-use crate::workloads::name::Name;
+use crate::workloads::name::{DockerName, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -101,17 +101,15 @@ impl RenamedProject<'_> {
 
     /// Returns a volume's name in the Compose file, if Compose has named the volume after its project.
     fn compose_name<'v>(&self, volume: &'v VolumeResource) -> Option<&'v str> {
-        let short = volume
-            .name
-            .strip_prefix(self.old.as_str())?
-            .strip_prefix('_');
+        let name = volume.name.as_str();
+        let short = name.strip_prefix(self.old.as_str())?.strip_prefix('_');
         short.filter(|_| volume.project.is_some())
     }
 
     /// Returns Docker's name for the copy of an anonymous volume. A restore that is resumed must find the same name.
     fn anonymous_name(&self, volume: &VolumeResource) -> String {
-        let digest = sha256(&[self.new.as_str().as_bytes(), volume.name.as_bytes()]);
-        Hex(&digest).to_string()
+        let parts = [self.new.as_str(), volume.name.as_str()].map(str::as_bytes);
+        Hex(&sha256(&parts)).to_string()
     }
 
     /// Returns the `Rehearsal`, and the resources of the copies that Compose will not create by itself.
@@ -122,11 +120,11 @@ impl RenamedProject<'_> {
             let key = self.new_key(&volume.key)?;
             let original = VolumeResource::of(self.saved, &volume.key, Some(self.old));
 
-            let mut names = Vec::from([original.name.clone()]);
+            let mut names = Vec::from([original.name.to_string()]);
             if original.is_anonymous() {
                 names = self.mount_places(&volume.key);
                 let copy = VolumeResource {
-                    name: self.anonymous_name(&original),
+                    name: DockerName::new(self.anonymous_name(&original)),
                     project: Some(self.new.to_string()),
                     ..original
                 };

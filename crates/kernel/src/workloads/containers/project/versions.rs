@@ -385,7 +385,8 @@ fn check_names_are_free(
         Some(key.name.clone())
     } else {
         let record = saved.kind.into_record();
-        record.and_then(|it| service_with_container(config, &it.name))
+        let service = record.and_then(|it| service_with_container(config, &it.name));
+        service.map(|it| it.to_string())
     };
     match holder {
         Some(name) => Err(format!(

@@ -13,7 +13,7 @@ use super::DecodedService;
 use super::settings::ContainerSettings;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::{Containers, Lookup};
-use crate::workloads::name::{NAME_BYTES_MAX, Name};
+use crate::workloads::name::{DockerName, NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::failure::{Failure, excerpt};
@@ -25,7 +25,6 @@ use rayos_planner::state::Binding;
 use rayos_service_spec::project::{ProjectName, abbreviate};
 use serde::{Deserialize, Serialize};
 
-const DOCKER_NAME_BYTES_MAX: usize = 255;
 /// The maximum size of a container's labels and requested settings together.
 const LABEL_BYTES_MAX: usize = 32 << 10;
 
@@ -37,7 +36,7 @@ pub(crate) type Labels = SortedMap<String, String>;
 pub(crate) struct ContainerRecord {
     /// Docker's container ID, which has 64 hexadecimal digits.
     pub id: String,
-    pub name: String,
+    pub name: DockerName,
     pub created_unix_ns: u64,
     pub labels: Labels,
     /// The settings from the client's request that the service's specification (`ServiceSpec`) has no field for.
@@ -57,10 +56,10 @@ impl ContainerRecord {
         if self.id.len() != 64 || !self.id.bytes().all(is_digit) {
             return Err("invalid container id; expected 64 hexadecimal digits".into());
         }
-        if !is_docker_name(&self.name) {
+        if !self.name.is_valid() {
             return Err(Failure::malformed(format_args!(
                 "invalid container name \"{}\"; use letters, digits, _, . or -",
-                excerpt(&self.name)
+                excerpt(self.name.as_str())
             )));
         }
         if label_bytes(&self.labels) + self.requested.size_bytes() > LABEL_BYTES_MAX {
@@ -78,16 +77,10 @@ impl ContainerRecord {
         &self,
         project: Option<&ProjectName>,
     ) -> impl Iterator<Item = Name> {
-        let unique = format!("{}-{:06x}", self.name, key_of(&self.id) >> 40);
+        let unique = DockerName::new(format!("{}-{:06x}", self.name, key_of(&self.id) >> 40));
         let names = [&self.name, &unique].map(|name| service_name(project, name));
         names.into_iter().flatten()
     }
-}
-
-pub(crate) fn is_docker_name(name: &str) -> bool {
-    let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '_' | '.' | '-');
-    let starts_well = name.starts_with(|it: char| it.is_ascii_alphanumeric());
-    starts_well && name.len() <= DOCKER_NAME_BYTES_MAX && name.chars().all(is_allowed)
 }
 
 pub(crate) fn is_one_off(labels: &Labels) -> bool {
@@ -105,7 +98,8 @@ pub(crate) fn compose_service(project: Option<&ProjectName>, labels: &Labels) ->
     project?.qualify_within(short, NAME_BYTES_MAX).ok()
 }
 
-pub(crate) fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> {
+pub(crate) fn service_name(project: Option<&ProjectName>, name: &DockerName) -> Option<Name> {
+    let container = name.as_str();
     let Some(project) = project else {
         return abbreviate(container, NAME_BYTES_MAX);
     };
@@ -117,8 +111,8 @@ pub(crate) fn service_name(project: Option<&ProjectName>, container: &str) -> Op
 
 /// Looks up a container by its Docker name, and returns the name of its service. If a service is itself called `name`,
 /// this returns `None`: the name then means that service, even if a container has the same Docker name.
-pub(crate) fn service_of_container(config: &Configuration, name: &str) -> Option<String> {
-    let is_service = |binding| DecodedService::get(config, binding, name).is_some();
+pub(crate) fn service_of_container(config: &Configuration, name: &DockerName) -> Option<Name> {
+    let is_service = |binding| DecodedService::get(config, binding, name.as_str()).is_some();
     if is_service(Binding::Cluster) || is_service(Binding::Node) {
         return None;
     }
@@ -126,27 +120,27 @@ pub(crate) fn service_of_container(config: &Configuration, name: &str) -> Option
 }
 
 /// Returns the service whose container has the Docker name `name`.
-pub(crate) fn service_with_container(config: &Configuration, name: &str) -> Option<String> {
+pub(crate) fn service_with_container(config: &Configuration, name: &DockerName) -> Option<Name> {
     DecodedService::all(config, Binding::Cluster).find_map(|(service, stored)| {
         let record = stored.resource.kind.record()?;
-        (record.name == name).then(|| String::from(service))
+        (record.name == *name).then(|| Name::truncated(service))
     })
 }
 
 /// If `name` is Docker's name for a container on this node, returns the name under which `containers list` shows that
-/// container. Otherwise returns `name` unchanged.
-pub(crate) fn listed_name(cx: &KernelContext, name: &str) -> String {
+/// container. Returns `None` if that list has `name` itself, which then takes precedence.
+pub(crate) fn listed_name(cx: &KernelContext, name: &DockerName) -> Option<Name> {
     let table = &cx.get::<Containers>().table;
-    if table.get(name).is_some() {
-        return name.into();
+    if table.get(name.as_str()).is_some() {
+        return None;
     }
 
-    let service = service_with_container(cx.config.current(), name);
+    let service = service_with_container(cx.config.current(), name)?;
     let mut retained = table
         .replicas(Binding::Cluster)
         .filter(|it| it.settings.is_retained);
-    let found = retained.find(|it| Some(it.settings.service().as_str()) == service.as_deref());
-    found.map_or(name, |it| it.settings.name.as_str()).into()
+    let found = retained.find(|it| it.settings.service().as_str() == service.as_str());
+    found.map(|it| it.settings.name.clone())
 }
 
 /// Returns the first 64 bits of a container ID, by which the scheduler and the logs identify the container.

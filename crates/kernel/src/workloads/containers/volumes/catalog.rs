@@ -9,10 +9,10 @@
 use super::mount::{LINUX_PREFIX, PREFIX};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::service::record::{Labels, is_docker_name};
+use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::service::{ServiceDefinition, all_containers};
 use crate::workloads::containers::{ContainerSettings, Lookup};
-use crate::workloads::name::Name;
+use crate::workloads::name::{DockerName, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -36,7 +36,7 @@ pub(crate) const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct VolumeResource {
-    pub name: String,
+    pub name: DockerName,
     pub project: Option<String>,
     pub labels: Labels,
     pub created_unix_ns: Option<u64>,
@@ -72,12 +72,12 @@ impl VolumeResource {
             return resource;
         }
         let mut resource = Self {
-            name: key.into(),
+            name: DockerName::new(key),
             ..Self::default()
         };
         if let Some(project) = project.filter(|it| it.owns(key)) {
             let short = project.short_name(key);
-            resource.name = format!("{project}_{short}");
+            resource.name = DockerName::new(format!("{project}_{short}"));
             resource.project = Some(project.to_string());
             resource
                 .labels
@@ -99,7 +99,7 @@ impl VolumeResource {
     /// project, the key always begins with that project's name, so that it cannot refer to another project's volume.
     pub(crate) fn new_key(&self, is_limited: bool) -> Option<Name> {
         let name = self.name.as_str();
-        if !is_docker_name(name) {
+        if !self.name.is_valid() {
             return None;
         }
         // Strip the project's name from the volume's name, so that `shop_data` gives `data`. Take the project's name
@@ -254,7 +254,7 @@ mod tests {
             ("a/b", false, None),
         ] {
             let resource = VolumeResource {
-                name: name.into(),
+                name: DockerName::new(name),
                 project: Some("shop".into()),
                 ..VolumeResource::default()
             };
