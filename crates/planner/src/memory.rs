@@ -1,9 +1,9 @@
 //! The memory that Linux containers use, which decides where they can move.
 //!
 //! Most Linux containers reserve a few MiB and borrow hundreds. A node that runs out of memory kills its largest
-//! borrower, so a container that moves by its reservation alone can kill another one. Terms:
+//! borrower, so a container that moves by its reservation alone can kill another one. The containers of a sandbox move
+//! together. Terms:
 //!
-//! - A *machine* is the containers that share a virtual machine. It moves as a whole.
 //! - A replica's *need* is its share of its machine's memory, without the caches that Linux can drop.
 //! - A node's *room* is the memory that all its Linux replicas could use together.
 //! - A service is *short* while it has fewer replicas than it wants.

@@ -1,8 +1,8 @@
 //! The life cycle of a workload, and what a node must do to follow the plan.
 //!
-//! A *workload* is a container or a virtual machine. Its [`Lifecycle`] says what it is doing. The [`Reconciler`]
-//! compares the life cycles of a node's workloads with the plan, and returns the [`Action`]s that bring them in line.
-//! Neither knows how a workload runs; that is up to the kernel's runtimes.
+//! A workload's [`Lifecycle`] says what it is doing. The [`Reconciler`] compares the life cycles of a node's workloads
+//! with the plan, and returns the [`Action`]s that bring them in line. Neither knows how a workload runs; that is up to
+//! the kernel's runtimes.
 //!
 //! # Example
 //!

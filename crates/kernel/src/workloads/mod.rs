@@ -3,12 +3,7 @@
 //! A workload is code that the node runs for a user. Workloads compete for memory, cores and devices, and the node
 //! trusts none of them. The cluster scheduler decides where they run; the other modules run them on this node.
 //!
-//! Terms:
-//! - A *tenant* is the identity that holds a workload's capabilities and device quotas. Tenant 0 is the kernel.
-//! - A *program* is what an image names: a WebAssembly module or component, or the description of a Linux image.
-//! - A *machine* or *guest* is a virtual machine (VM). A *sandbox* is a VM in which Linux containers run.
-//! - The *control loop* steps the kernel's subsystems, and one iteration is a *tick*. A step must not block.
-//! - A *task* is a future that the control loop polls. A *job* is a closure that runs outside of the control loop.
+//! `docs/design/glossary.md` defines the terms that these modules share.
 
 pub mod containers;
 mod demand;

@@ -6,8 +6,8 @@
 //! node's own plan for its bound services.
 //!
 //! The cluster's replicas start only while the node holds its lease. Once the lease has expired, the leader may start
-//! them elsewhere. So a workload that must not run twice is then *fenced*: it is frozen until a new lease shows whether
-//! it is still in the plan. If it is, it resumes, and otherwise it is killed without a grace period.
+//! them elsewhere. So a workload that must not run twice is then fenced until a new lease shows whether it is still in
+//! the plan. If it is, it resumes, and otherwise it is killed without a grace period.
 
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,6 @@
 //! `containers`: commands to run and inspect containers.
 //!
-//! The configuration describes each container as a *service*, and the node's *reconciler* creates the containers that
-//! the services ask for. `containers run` creates a *bound* service, which belongs to this node alone and has one
-//! replica, or none while it is stopped. A *program* is the file that an image's name refers to.
+//! `containers run` creates a bound service, which has one replica, or none while it is stopped.
 
 use super::container::Starter;
 use super::images::catalog::find_within_limits;

@@ -1,7 +1,6 @@
 //! Connects containers to the logs of their services.
 //!
-//! All containers of a service write to one log, which is stored as a named *log stream*. A service is either scheduled
-//! by the cluster, or *bound*: it belongs to one node.
+//! All containers of a service write to one log, which is stored as a named *log stream*.
 
 use super::{Container, ContainerSettings, ContainerTable, Containers, Lookup};
 use crate::storage::chunks::Chunks;

@@ -1,8 +1,8 @@
 //! This node's side of a live migration, whatever the runtime.
 //!
-//! The scheduler begins a migration on both nodes, the *source* and the *destination*, and each node reports whether it
-//! ends up with the workload. The runtime moves the process. The container that does not have the process is a
-//! placeholder: first that of the destination, and after a success that of the source.
+//! The scheduler begins a migration on both nodes, and each node reports whether it ends up with the workload. The
+//! runtime moves the process. The container that does not have the process is a placeholder: first that of the
+//! destination, and after a success that of the source.
 //!
 //! Limits: a node takes part in one migration at a time.
 //!

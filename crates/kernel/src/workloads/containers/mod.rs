@@ -3,20 +3,7 @@
 //! Every container has the same life cycle, which `container.rs` joins with a process of its runtime. `runtime.rs` has
 //! the interface that the runtimes implement, and `subsystem.rs` the tick that drives them.
 //!
-//! - A *program* is a file that is identified by its SHA-256 digest: a WebAssembly module or component, or the
-//!   description of a Linux image (its configuration and layers). An *image* is a name for a program.
-//! - A *service* is the desired state in the configuration: an image, options and a number of *replicas*. A replica is
-//!   one copy of the service, placed on a node, whose *reconciler* creates a *container* to run it.
-//! - A *run* of a container lasts from a request to start until it has ended for good, and includes its restarts.
-//!   `exec` commands and exec probes run in temporary containers, which have a `parent`.
-//! - A *bound* service belongs to one node, and needs no quorum; `containers run` creates such a service. All other
-//!   services are *scheduled*: the cluster places their replicas.
-//! - A *retained* service stands for one container of the Docker API, which keeps its output and root disk between
-//!   runs.
-//! - A *pod* is a group of containers that share their loopback network, volumes and *tenant* (the owner of quotas).
-//! - A *project* is a Compose project. Its name is the prefix of the names of its services, volumes and secrets.
-//! - A *machine*, or sandbox, is a virtual machine for the Linux containers that share a pod or a volume.
-//! - A *limited user* is an account that may use only the projects, keys and buckets that are listed for it.
+//! `exec` commands and exec probes run in temporary containers, which have a `parent`.
 //!
 //! The files in this folder have what all runtimes share. Each subfolder has one subject:
 //!

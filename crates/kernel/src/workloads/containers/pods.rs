@@ -1,7 +1,6 @@
 //! Pods: containers that share their loopback network, volumes and tenant.
 //!
-//! A *tenant* is the identity that rights and quotas apply to. A pod is not stored anywhere: it exists as long as some
-//! container has the pod's name in its `--pod` option.
+//! A pod is not stored anywhere: it exists as long as some container has the pod's name in its `--pod` option.
 //!
 //! Limits: `POD_CONTAINERS_MAX`.
 

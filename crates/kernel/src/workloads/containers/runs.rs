@@ -1,7 +1,7 @@
 //! Saves the states of node-bound containers across reboots.
 //!
-//! A *bound* service belongs to one node, like a static pod of Kubernetes. The configuration says only whether the
-//! operator wants it to run. Whether and why its container has ended is this node's own state, which is saved here.
+//! The configuration says only whether the operator wants a bound service to run. Whether and why its container has
+//! ended is this node's own state, which is saved here.
 
 use super::{Container, ContainerTable};
 use alloc::string::String;

@@ -1,8 +1,7 @@
 //! The subsystem's tick: starts containers, and serves their processes.
 //!
-//! A *tick* is one pass of the kernel's control loop, which must never block. So slow work, such as loading a program,
-//! is polled in later ticks. `step_container` does everything that one container needs, and `wakeup.rs` decides
-//! which containers need it.
+//! A tick must never block. So slow work, such as loading a program, is polled in later ticks. `step_container` does
+//! everything that one container needs, and `wakeup.rs` decides which containers need it.
 
 use super::container::{Role, UnreportedExit};
 use super::runtime::{Host, Process};

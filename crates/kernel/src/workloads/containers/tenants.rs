@@ -1,9 +1,8 @@
 //! The tenants of pods, and checks of containers against their rights.
 //!
-//! A *tenant* is the identity that capabilities, policy rules and quotas apply to. A *pod* is a group of containers
-//! that share one tenant; a container without `--pod` counts as a pod of its own. A pod without `--tenant` gets a
-//! *temporary* tenant: an unused one, with the capabilities that the pod's options need. The tenant is released when the
-//! pod's last container is removed.
+//! The containers of a pod share one tenant; a container without `--pod` counts as a pod of its own. A pod without
+//! `--tenant` gets a *temporary* tenant: an unused one, with the capabilities that the pod's options need. The tenant
+//! is released when the pod's last container is removed.
 //!
 //! Rights are checked at each start, and again when the policy, the tenant's capabilities or an admin's grants change.
 //! Traffic is checked separately, where a container's connections are served.

@@ -1,6 +1,4 @@
 //! `containers logs`, and what all commands that show logs have in common.
-//!
-//! A *report* is the output of a command, and has a limited size. A *page* is as many log lines as fit into a report.
 
 use super::Lookup;
 use super::client::{LogClient, nodes_of};

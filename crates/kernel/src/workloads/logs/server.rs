@@ -1,7 +1,4 @@
 //! Answers the requests for the logs that this node keeps.
-//!
-//! A request that *follows* also gets new lines as they are written, as with `docker logs --follow`. A *bound*
-//! container belongs to one node, and the scheduler does not place it.
 
 use super::Lookup;
 use crate::cluster::streams::{self, NodeStream, StreamService};

@@ -1,9 +1,9 @@
 //! The networks of containers, as Docker's clients see them.
 //!
-//! A network has the name that Docker's clients use, such as `shop_default`, and a *key*, such as `shop-default`, by
-//! which services join it. The key also names the network's *resource*, its entry in the configuration. A network
-//! exists if it is built in or has a resource. A project's network also exists without a resource, as long as a service
-//! or a cron job of that project joins it. A *user with limits* may use only certain projects.
+//! A network has the name that Docker's clients use, such as `shop_default`, and a key, such as `shop-default`, by
+//! which services join it. The key also names the network's resource. A network exists if it is built in or has a
+//! resource. A project's network also exists without a resource, as long as a service or a cron job of that project
+//! joins it.
 //!
 //! Limits: `NETWORKS_MAX` resources.
 //! Invariant: a key has a project's prefix, such as `shop-`, if and only if the network belongs to that project.

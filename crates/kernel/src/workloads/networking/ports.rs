@@ -1,13 +1,10 @@
 //! The ports and addresses of scheduled services.
 //!
 //! Replicas move between nodes, but clients must reach a service through any node. So every node derives its routes and
-//! its *service directory*, the table of where each service can be reached. The inputs are the *plan*, in which the
-//! leader assigns replicas to nodes, and the nodes' *reports* of their replicas' statuses. The node's load balancers
-//! then open the published ports, and its containers find their *peers*, the services with which they share a network.
+//! its *service directory*, the table of where each service can be reached. The inputs are the plan and the nodes'
+//! reports. The node's load balancers then open the published ports, and its containers find their peers.
 //!
-//! A node is *suspected* if this node doubts that it is up, even before the plan has reacted. The *mesh* is the proxy
-//! on every node that passes HTTP requests to replicas. A *Docker container* is one that the Docker API has created; it
-//! is a service of its own.
+//! A node is *suspected* if this node doubts that it is up, even before the plan has reacted.
 //!
 //! Limits: `PUBLISHED_PORTS_MAX`, `BALANCED_PORTS_MAX`.
 //! Invariant: a port of the node's own servers, whether they run or not, is published only at the applications' address.

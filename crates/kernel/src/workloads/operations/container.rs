@@ -1,14 +1,12 @@
 //! Creates, starts, stops and removes single containers.
 //!
 //! Docker's operations act on one container and return when they are done, whereas the cluster only works towards a
-//! desired state. So each function changes the configuration, and returns when this node's *inventory*, its list of the
-//! cluster's containers, shows the result. The inventory is current only while the node holds its *lease*, which it
-//! renews by reporting to the cluster.
+//! desired state. So each function changes the configuration, and returns when this node's inventory shows the result.
+//! The inventory is current only while the node holds its lease.
 //!
-//! A container that the Docker API creates is called a *Docker container*, or *retained*. It has a service of its own
-//! with 0 or 1 replicas, and keeps its ID and files while it is stopped. Each start that a client requests is a *run*,
-//! and the `ContainerRecord` has the number of the last run. The replicas of an ordinary service are interchangeable,
-//! so starting or stopping one of them changes the service's number of replicas.
+//! A Docker container has a service of its own with 0 or 1 replicas. Each start that a client requests is a run, and
+//! the `ContainerRecord` has the number of the last run. The replicas of an ordinary service are interchangeable, so
+//! starting or stopping one of them changes the service's number of replicas.
 
 use super::Lookup;
 use crate::cluster::kv::Database;

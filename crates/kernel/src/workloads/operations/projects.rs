@@ -1,7 +1,6 @@
 //! `project`: lists, stops, starts and deletes the services of Compose files.
 //!
-//! A project runs either in the cluster or on this node alone; its `Binding` says which. A *Docker container* is one
-//! that the Docker API has created, and is a service of its own.
+//! A project runs either in the cluster or on this node alone; its `Binding` says which.
 //!
 //! Invariant: a command that was interrupted can be repeated. So `project delete` deletes the services last, because
 //! their settings tell which volumes the project has.

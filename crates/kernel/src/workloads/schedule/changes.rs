@@ -1,8 +1,4 @@
 //! `schedule run`, `scale` and other commands that set the desired state.
-//!
-//! The leader assigns the replicas of services to nodes in the *plan*. A *bound* service instead belongs to one node. A
-//! service's *resource* is its entry in the configuration, and a *template* is one version of its image and options. A
-//! *job* is a service that runs on a cron schedule.
 
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use super::resource::SchedulerResource;

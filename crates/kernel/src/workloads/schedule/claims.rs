@@ -4,9 +4,8 @@
 //! node that receives a command checks that all claims fit before it proposes the change, so the other nodes apply the
 //! change without checking.
 //!
-//! A *bound* workload is a container or virtual machine that belongs to one node, and is not placed by the leader. The
-//! checking node counts only its own bound workloads. Each other node has already subtracted its bound workloads from
-//! the capacity that it reports.
+//! The checking node counts only its own bound workloads. Each other node has already subtracted its bound workloads
+//! from the capacity that it reports.
 
 use super::resource::options_bytes_max;
 use super::{Lookup, Scheduler, gauge};

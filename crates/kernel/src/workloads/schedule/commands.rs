@@ -1,7 +1,4 @@
 //! `schedule`: what runs where, and why.
-//!
-//! The leader assigns replicas to nodes in the *plan*. A *bound* service instead belongs to one node. A *Docker
-//! container* is one that the Docker API has created; it is a service of its own.
 
 use super::changes::RUN_OPTIONS;
 use super::overview::ServiceState;

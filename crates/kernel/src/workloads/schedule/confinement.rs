@@ -1,6 +1,6 @@
 //! Keeps the services of a user with limits inside that user's projects.
 //!
-//! A *user with limits* may use only certain projects, but a service can reach beyond its project in many ways: by its
+//! A limited user may use only certain projects, but a service can reach beyond its project in many ways: by its
 //! volumes, networks, secrets, image or names. So every change of the configuration by such a user passes through
 //! `check`, which looks at the final settings of each changed service. `ConfigChange::commit` does this, so commands
 //! and API endpoints need not call `check` themselves.

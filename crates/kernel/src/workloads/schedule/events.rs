@@ -2,7 +2,7 @@
 //!
 //! These are the events of `docker events`. Each node derives them from changes of the replicated state, and stamps
 //! each event with the time at which it saw the change. A container's status changes when the container's node writes a
-//! new *report*.
+//! new report.
 //!
 //! Limits: the kept events take at most 1/`HEAP_DIVISOR` of the heap, and at most `BYTES_MAX`.
 

@@ -1,8 +1,8 @@
 //! All containers of the cluster, on any node.
 //!
 //! Docker's clients expect a list of containers. The cluster instead stores services, the leader's assignment of their
-//! replicas to nodes, and each node's report of its replicas' statuses. From these, each node derives its *inventory*:
-//! a cache with one `ContainerView` for each container. The scheduler refreshes the inventory each time it runs, and
+//! replicas to nodes, and each node's report of its replicas' statuses. From these, each node derives its inventory: a
+//! cache with one `ContainerView` for each container. The scheduler refreshes the inventory each time it runs, and
 //! records the differences as events.
 //!
 //! The inventory can lag behind changes that other nodes have made. `list` and `find` first catch up with the cluster.

@@ -1,11 +1,8 @@
 //! Services and the scheduler's settings as resources.
 //!
-//! A *resource* is one entry of the replicated configuration. `check` validates all services together before a change
-//! is accepted, because they compete for ports, addresses and volumes. `apply` then hands them to the `Scheduler`,
-//! which derives the desired state from them. A node may meet a resource that its kernel does not understand; that
-//! service keeps running as it is.
-//!
-//! The leader places *scheduled* services on nodes in its *plan*, whereas a *bound* service belongs to one node.
+//! `check` validates all services together before a change is accepted, because they compete for ports, addresses and
+//! volumes. `apply` then hands them to the `Scheduler`, which derives the desired state from them. A node may meet a
+//! resource that its kernel does not understand; that service keeps running as it is.
 //!
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 

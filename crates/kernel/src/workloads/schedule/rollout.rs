@@ -1,7 +1,7 @@
 //! Waits until a change to a service or a Docker container has taken effect.
 //!
-//! A node holds a *lease* as long as it regularly reports to the cluster. Nodes report only while the cluster has
-//! services. Without a lease, a node's copy of the scheduler's state may be out of date.
+//! Nodes report only while the cluster has services. Without a lease, a node's copy of the scheduler's state may be out
+//! of date.
 
 use super::commands::replica_state;
 use super::subsystem::ROUND;

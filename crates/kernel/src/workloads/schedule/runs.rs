@@ -1,7 +1,6 @@
 //! Collects the statuses of this node's containers for the other nodes.
 //!
-//! Each node publishes the statuses in its *report* in the replicated store. The leader's *plan* assigns replicas to
-//! nodes.
+//! Each node publishes the statuses in its report in the replicated store.
 
 use super::Lookup;
 use crate::subsystem::KernelContext;

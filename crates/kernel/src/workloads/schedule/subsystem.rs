@@ -1,20 +1,17 @@
 //! The scheduler's subsystem.
 //!
 //! `Scheduler` runs on every node, inside the kernel's control loop, so it must never wait. It works in *rounds*. A
-//! round only starts a write to the store or the computation of a *plan*, the assignment of replicas to nodes. A later
-//! round picks up the result.
+//! round only starts a write to the store or the computation of a plan. A later round picks up the result.
 //!
 //! A round has these steps:
 //!
 //! - Read the plan and all nodes' reports from the replicated store, and the desired state from the configuration.
 //! - Follow the plan: start, stop and migrate this node's containers and virtual machines.
-//! - Write this node's *report*, its capacity and the status of its replicas. The report is also the heartbeat that
-//!   renews the node's *lease*, without which the node starts none of the cluster's replicas.
+//! - Write this node's report, which renews its lease.
 //! - On the leader only, compute the next plan and write it.
 //!
 //! While the cluster has no services, rounds are rare, and a node holds no lease. The node then writes a report only
-//! when the status of one of its *bound* containers has changed. A bound container belongs to one node, and is not
-//! placed by the leader.
+//! when the status of one of its bound containers has changed.
 
 use super::bound::BoundServices;
 use super::cron::CronAgent;

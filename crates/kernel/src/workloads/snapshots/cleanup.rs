@@ -1,7 +1,7 @@
 //! Deletes scheduled and backup snapshots when a pool is almost full.
 //!
-//! A *pool* is a node's disk storage. While a volume has a snapshot, overwriting a file takes new space, and deleting a
-//! file frees none. So a service cannot make room in a full pool by itself.
+//! While a volume has a snapshot, overwriting a file takes new space, and deleting a file frees none. So a service
+//! cannot make room in a full pool by itself.
 //!
 //! Cleanup may delete only the snapshots that a schedule has taken, and those of backups while no backup is running. It
 //! never deletes a snapshot that a user has taken by hand, but warns if such a snapshot takes up space in a full pool.

@@ -1,7 +1,6 @@
 //! The `storage` commands that create, list, restore and delete snapshots.
 //!
-//! A *local* volume is stored in one node's *pool* (its disk storage), and a *distributed* volume is replicated across
-//! nodes. Several distributed volumes can each have a snapshot of the same name, so the full name of such a snapshot is
+//! Several distributed volumes can each have a snapshot of the same name, so the full name of such a snapshot is
 //! `VOLUME@NAME`, as in ZFS. `project:NAME` stands for all volumes of a Compose project.
 
 use super::Lookup;

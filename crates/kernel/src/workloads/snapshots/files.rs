@@ -1,7 +1,7 @@
 //! `storage files`: reads files from a snapshot of a Linux container's volume.
 //!
-//! Any node can read the snapshot of a *distributed* volume. The snapshot of a *local* volume is in one node's *pool*,
-//! which serves only volumes. So it is read through a temporary clone, which takes no space.
+//! Any node can read the snapshot of a distributed volume. The snapshot of a local volume is in one node's pool, which
+//! serves only volumes. So it is read through a temporary clone, which takes no space.
 
 use super::Lookup;
 use super::target::object_node;

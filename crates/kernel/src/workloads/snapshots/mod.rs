@@ -1,15 +1,12 @@
 //! Snapshots of volumes and of projects, by command and on a schedule.
 //!
-//! A *local* volume is stored in one node's *pool* (its disk storage). A *distributed* volume is replicated across
-//! nodes by the distributed store. The pool and the store take the snapshots, but they do not know which volumes belong
-//! to one application, or which services use a volume. This subsystem knows both. So it can snapshot all volumes of a
-//! project at one instant, and can refuse to roll back a volume that is in use.
+//! The pool and the distributed store take the snapshots, but they do not know which volumes belong to one application,
+//! or which services use a volume. This subsystem knows both. So it can snapshot all volumes of a project at one
+//! instant, and can refuse to roll back a volume that is in use.
 //!
 //! Terms:
 //! - A *target* is what the user names: a volume, or `project:NAME` for all volumes of a Compose project.
 //! - A *set* consists of the snapshots of several volumes that were taken at one instant, under one name.
-//! - A *version* consists of a project's services and images. A snapshot of the project keeps it with the data.
-//! - A *dangling* volume is an anonymous volume whose Docker container is gone.
 //! - An *image* is the number that identifies a snapshot in the distributed store. Newer snapshots have higher numbers.
 
 mod cleanup;

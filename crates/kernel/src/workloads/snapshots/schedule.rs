@@ -1,8 +1,8 @@
 //! Takes snapshots of distributed volumes at intervals, and deletes old ones.
 //!
-//! A *distributed* volume is replicated across nodes. The cluster's leader takes the snapshots, and puts the time into
-//! each snapshot's name. These names are the only record of which snapshots a schedule has taken, and every node can
-//! read them. So a new leader needs no state from the previous leader, and every node can warn if a snapshot is late.
+//! The cluster's leader takes the snapshots, and puts the time into each snapshot's name. These names are the only
+//! record of which snapshots a schedule has taken, and every node can read them. So a new leader needs no state from
+//! the previous leader, and every node can warn if a snapshot is late.
 
 use super::Lookup;
 use super::cleanup::SnapshotCleanup;

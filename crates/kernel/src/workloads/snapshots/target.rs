@@ -1,8 +1,6 @@
 //! What a snapshot is taken of: a distributed volume, or `project:NAME`.
 //!
-//! A *distributed* volume is replicated across nodes. `project:NAME` stands for all volumes of a Compose project. A
-//! *target* is either of the two. A project is *down* if no service mounts any of its volumes. A *dangling* volume is
-//! an anonymous volume whose container has been removed.
+//! A project is *down* if no service mounts any of its volumes.
 
 use super::Lookup;
 use crate::cluster::objects::{ObjectStore, check_not_temporary};

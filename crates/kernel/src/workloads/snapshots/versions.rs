@@ -1,7 +1,7 @@
 //! Ties the snapshots of a project to the versions of its services.
 //!
-//! A *version* (`ProjectVersion`) consists of a project's services and images. It is stored in the configuration, and
-//! each snapshot of the project has the version's ID as its label.
+//! A `ProjectVersion` is stored in the configuration, and each snapshot of the project has the version's ID as its
+//! label.
 //!
 //! The data matters most, so a snapshot is taken first, and stays even if its version cannot be stored. A snapshot can
 //! be deleted in many ways, also with its volume. So the leader looks for versions to which no label refers, and

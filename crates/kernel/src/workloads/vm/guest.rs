@@ -2,7 +2,7 @@
 //!
 //! A VM goes through the phases of `GuestPhase`: off, starting, on, and clearing. While the VM is starting, a *launch*
 //! (`VmLaunch`) loads its boot files. While it is clearing, a job erases its memory. No phase may block the node's
-//! control loop, so long work is spread over many *ticks* (passes of the loop).
+//! control loop, so long work is spread over many ticks.
 //!
 //! Commands such as `vm clone` and `vm migrate` work on a running VM for many ticks, during which the VM may stop or
 //! restart. Such a command holds a *claim* (`VmClaim`): the exclusive right to operate on the VM until the VM stops.

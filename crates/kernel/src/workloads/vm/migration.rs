@@ -1,9 +1,9 @@
 //! Live migration of a VM between nodes: sending and receiving.
 //!
-//! The *source* node sends the VM to the *destination* node as a stream of records, with the pre-copy method. The first
-//! *round* copies the disk and the memory while the VM runs. Each further round sends what the VM has changed in the
-//! meantime, until little remains. The VM is suspended only for the last round. The source then sends the *commit*, a
-//! record that says that the source will never run the VM again.
+//! The source sends the VM to the destination as a stream of records, with the pre-copy method. The first *round*
+//! copies the disk and the memory while the VM runs. Each further round sends what the VM has changed in the meantime,
+//! until little remains. The VM is suspended only for the last round. The source then sends the *commit*, a record that
+//! says that the source will never run the VM again.
 //!
 //! Invariant: the destination runs the VM only after it has received the commit.
 //!

@@ -3,16 +3,14 @@
 //! A guest must not be able to stall the node. So each vCPU runs in time slices, as jobs on other cores, while the
 //! node's control loop serves the VM's devices. The vCPUs and the control loop share the VM's memory and device state
 //! under one lock. The control loop must never wait for that lock: if the lock is taken, the loop tries again in a
-//! later *tick* (one pass of the loop).
+//! later tick.
 //!
 //! `Guests` is the subsystem, `Guest` is one VM whether on or off, and `RunningVm` is the state of a VM that is on.
 //!
 //! Terms:
-//! - A *machine* or *guest* is a VM. Its *board* (`VmBoard`) is the memory and the devices behind the lock.
-//! - A *sandbox* is a VM that runs Linux containers. Its memory is *elastic*: not reserved up front.
+//! - A VM's *board* (`VmBoard`) is the memory and the devices behind the lock.
+//! - A sandbox's memory is *elastic*: not reserved up front.
 //! - A *scheduled* VM is started, moved and deleted by the cluster scheduler, and not by `vm` commands.
-//! - A *claim* (`VmClaim`) is a command's exclusive right to operate on a running VM, for example to migrate it.
-//! - A *zone* is a named group of VMs that inherit its rules.
 //!
 //! Limits: a node has at most `GUESTS_MAX` VMs. Guest memory is limited by the node's free memory.
 

@@ -1,8 +1,8 @@
 //! Lends the node's free memory to sandboxes, and takes it back.
 //!
-//! A *sandbox* is a VM that runs Linux containers. Linux fills all memory that it gets with caches, so the node must
-//! tell each sandbox how much cache it may keep. A sandbox's *guarantee* is the memory that its containers have
-//! reserved, plus what Linux itself needs. Memory that the sandbox uses beyond its guarantee is *borrowed*.
+//! Linux fills all memory that it gets with caches, so the node must tell each sandbox how much cache it may keep. A
+//! sandbox's *guarantee* is the memory that its containers have reserved, plus what Linux itself needs. Memory that the
+//! sandbox uses beyond its guarantee is *borrowed*.
 //!
 //! The caches of each sandbox may be half as large as the memory that is still free on the node (the dynamic threshold
 //! of Choudhury and Hahne). So all sandboxes get equal shares, never fill the node, and shrink their caches when

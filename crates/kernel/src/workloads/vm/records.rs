@@ -1,7 +1,7 @@
 //! A VM as a stream of records, for snapshots and migration.
 //!
 //! A record consists of its kind (1 byte), a number (8 bytes), the length of its payload (4 bytes) and the payload. The
-//! meaning of the number depends on the kind. In a migration, the *source* node sends the VM to the *destination* node.
+//! meaning of the number depends on the kind.
 
 use super::resources::VmConfig;
 use alloc::string::String;

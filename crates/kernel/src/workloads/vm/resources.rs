@@ -1,8 +1,5 @@
 //! Configuration resources for virtual machines and zones, with their rules.
 //!
-//! A *resource* is a named entry of the configuration. A *zone* is a named group of VMs. *Rules* set the capabilities,
-//! quotas and packet filters of a VM, or of all VMs in a zone.
-//!
 //! The configuration does not say whether a VM is on; the node saves that separately. So applying a configuration file,
 //! or rolling the configuration back, never starts or kills a VM. The VMs that the cluster scheduler manages do not
 //! appear as `vm` resources.

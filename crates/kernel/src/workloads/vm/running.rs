@@ -1,15 +1,12 @@
 //! A running VM: schedules its vCPUs and serves its devices.
 //!
-//! A vCPU runs as a job on a *worker* (a core that runs jobs), for one or more time *slices*. The job then returns a
-//! `SliceOutcome` to the node's control loop, which says when the vCPU should run again. Each vCPU has a *doorbell*, a
-//! signal that interrupts or wakes the vCPU. The control loop serves the VM's devices, but only when it gets the VM's
-//! lock without waiting.
+//! A vCPU runs as a job on a worker, for one or more slices. The job then returns a `SliceOutcome` to the node's
+//! control loop, which says when the vCPU should run again. Each vCPU has a *doorbell*, a signal that interrupts or
+//! wakes the vCPU. The control loop serves the VM's devices, but only when it gets the VM's lock without waiting.
 //!
 //! A *suspended* VM starts no slices. A VM is suspended while it is paused or stopping, after it has migrated away, and
 //! while a command such as `vm snapshot` keeps it still. A VM is *quiescent* once its last slice and its last disk
 //! transfer have ended. Only then can its state be saved or its resources be freed.
-//!
-//! A *sandbox* is a VM that runs Linux containers.
 
 use super::Lookup;
 use super::devices::console::GuestConsole;

@@ -5,11 +5,6 @@
 //! almost the node's whole memory, but it takes pages from the node only as it uses them. Disks are attached while it
 //! runs.
 //!
-//! Terms:
-//! - The *init* is RayOS's process 1 in the sandbox. It starts the containers, and takes requests over vsock.
-//! - The *runtime* (`LinuxRuntime`) is the file with the Linux kernel and the init.
-//! - The *template* is the booted and frozen VM from which sandboxes are cloned.
-//!
 //! Invariants: dropping a `Sandbox` kills its VM. All sandboxes that start on a node are clones of one template, but
 //! each gets its own random seed and the current time before it serves any request.
 

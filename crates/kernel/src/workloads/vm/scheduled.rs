@@ -1,6 +1,4 @@
 //! The cluster scheduler's interface to the VMs of this node.
-//!
-//! A *scheduled* VM is one that the scheduler starts, migrates and deletes.
 
 use super::guest::{COPY_TIMEOUT, GuestPhase, VmLaunch};
 use super::migration::{MigrationStats, OutgoingMigration};

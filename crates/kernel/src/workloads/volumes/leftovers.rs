@@ -1,8 +1,8 @@
 //! Deletes the root disks and initial files that containers have left behind.
 //!
-//! A Docker container keeps its *root disk*, the writable layer, while it is stopped. Its *initial files* are those
-//! that `docker cp` has put there before the first start; the configuration has a copy of them. Both are left over when
-//! the container is removed, and the root disk also when the container moves to another node.
+//! A Docker container keeps its root disk while it is stopped. Its *initial files* are those that `docker cp` has put
+//! there before the first start; the configuration has a copy of them. Both are left over when the container is
+//! removed, and the root disk also when the container moves to another node.
 //!
 //! Invariant: nothing is deleted before this node has caught up with the cluster. After a boot, the node may not know
 //! of the newest containers yet.

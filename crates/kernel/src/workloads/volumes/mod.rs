@@ -2,8 +2,7 @@
 //!
 //! The children are the other services of volumes: projects' directories, shared paths, checks and cleaning up.
 //!
-//! Invariant: a volume's *resource*, its entry in the configuration, is deleted after its storage, so an interrupted
-//! deletion can be repeated.
+//! Invariant: a volume's resource is deleted after its storage, so an interrupted deletion can be repeated.
 
 pub mod directory;
 mod fsck;

@@ -4,9 +4,9 @@
 //! configuration. The cluster stores a table from names to program digests, which all users share. `ImageCatalog` is
 //! one caller's view of that table.
 //!
-//! A *limited user* is restricted to some projects, and must not replace the images of others. So a limited user's
-//! image names are *private*: they are stored as `_NAMESPACE/NAME`. Any user can upload an image that has the same ID
-//! as another image. A lookup by ID therefore returns another user's private image only if nothing else matches.
+//! A limited user must not replace the images of others. So a limited user's image names are *private*: they are stored
+//! as `_NAMESPACE/NAME`. Any user can upload an image that has the same ID as another image. A lookup by ID therefore
+//! returns another user's private image only if nothing else matches.
 //!
 //! Invariant: a limited user changes only private names, and sees them without their prefix.
 

@@ -1,9 +1,8 @@
 //! Reads the defaults that an image declares for its containers.
 //!
-//! The defaults are whether the image is for Linux, its memory limit, and its volumes. They come from the image's file,
-//! which is called its *program*, and the cluster's configuration caches them under each name of the image. A service
-//! refers to the program by digest, so the service may outlive all of those names. The defaults are then read from the
-//! program itself.
+//! The defaults are whether the image is for Linux, its memory limit, and its volumes. They come from the image's
+//! program, and the cluster's configuration caches them under each name of the image. A service refers to the program
+//! by digest, so the service may outlive all of those names. The defaults are then read from the program itself.
 
 use super::catalog::{ImageContents, read_program};
 use super::{ImageResource, image_with_digest};

@@ -1,8 +1,7 @@
 //! Downloads image layers from a registry in parallel, with resumption.
 //!
 //! A layer is downloaded either for an explicit *pull*, such as `docker pull`, or for the start of a container. A task
-//! needs a *permit* for each download. The *caller* is the user who has asked for the image. A *limited* user may see
-//! only some Compose projects and their images.
+//! needs a *permit* for each download. The *caller* is the user who has asked for the image.
 //!
 //! Limits: `IMAGE_DOWNLOADS_MAX` downloads at a time for one image, `PULL_DOWNLOADS_MAX` for all pulls together, and
 //! `NODE_DOWNLOADS_MAX` for the whole node.

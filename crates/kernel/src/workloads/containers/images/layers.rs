@@ -3,11 +3,8 @@
 //! Images share layers, and several tasks may download, copy or delete a layer at the same time. A layer is therefore
 //! written to a *partial* volume with a random name, and *committed* by renaming that volume. Terms:
 //!
-//! - The *pool* is the node's storage pool.
 //! - A *lock* on a volume's name gives one task the right to create or delete that volume.
 //! - A layer is *collected* (deleted) when no image refers to it. A *pin* prevents that, for example during a pull.
-//! - A *program* is the one file that a node stores for each image, named by its digest. For a Linux image, this file
-//!   holds the configuration and the list of layers. For a WebAssembly image, it is the module.
 //!
 //! Limits: layers count towards a user's disk quota like any volume, and must leave an eighth of the pool free.
 //! Invariant: a volume gets a layer's name only once it is durable, and that name is computed from what was written.

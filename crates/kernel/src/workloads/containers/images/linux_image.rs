@@ -1,8 +1,8 @@
 //! Linux images: what the cluster stores of one, and where a node keeps it.
 //!
-//! An image exists in three forms. Its *program file* is an encoded `LinuxImage`: the configuration and the list of
+//! An image exists in three forms. Its program file is an encoded `LinuxImage`: the configuration and the list of
 //! layers. The *layers* are stored as they were downloaded. The *snapshot* is the unpacked file system in the node's
-//! storage *pool*. Each container gets a clone of the snapshot as its *root disk*.
+//! pool. Each container gets a clone of the snapshot as its root disk.
 
 use super::download::download_layers;
 use super::image_name::ImageName;

@@ -1,8 +1,8 @@
 //! Images: the cluster's names for programs, and `containers images`.
 //!
-//! A *program* is a file that is identified by its SHA-256 digest, and an *image* is a name for a program. The names
-//! are resources in the cluster's configuration, called the *table of images*, while each node keeps the files on its
-//! own disk. A service is pinned to a digest, so moving or removing a name does not change what it runs.
+//! The names of images are resources in the cluster's configuration, called the *table of images*, while each node
+//! keeps the programs on its own disk. A service is pinned to a digest, so moving or removing a name does not change
+//! what it runs.
 //!
 //! Limits: `IMAGES_MAX` names.
 

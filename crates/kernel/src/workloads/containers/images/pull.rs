@@ -4,9 +4,9 @@
 //! the manifest to its *blobs*, which are the configuration and the layers. Each is verified against its digest. An
 //! image is either a WebAssembly program or a Linux image, and only the manifest or the configuration tells which.
 //!
-//! A *limited user*, who is restricted to some projects, can pull from any registry. So that such a user cannot reach
-//! internal servers in this way, the user's `RegistryClient` connects only to servers that any container could reach.
-//! The number of the user's concurrent downloads is limited too.
+//! A limited user can pull from any registry. So that such a user cannot reach internal servers in this way, the user's
+//! `RegistryClient` connects only to servers that any container could reach. The number of the user's concurrent
+//! downloads is limited too.
 
 use super::image_name::{
     DEFAULT_TAG, DOCKER_HUB, ImageName, NameParts, parse_digest, parse_name, split_host,

@@ -1,6 +1,6 @@
 //! Extracts the program from a WebAssembly image that is built `FROM scratch`.
 //!
-//! The *program* is the image's `.wasm` file. The node stores only that file. So an image is refused if it has other
+//! The program is the image's `.wasm` file. The node stores only that file. So an image is refused if it has other
 //! files, arguments, `ENV` or `VOLUME`, because these would be lost.
 
 use super::pull::Blob;

@@ -1,7 +1,6 @@
 //! Copies files into or out of a Linux container, as `docker cp` does.
 //!
-//! The files travel as a tar archive, which the RayOS kernel never parses. The *init*, the first process of a virtual
-//! machine, reads or writes the files.
+//! The files travel as a tar archive, which the RayOS kernel never parses. The init reads or writes the files.
 //!
 //! A copy operation asks for a place in a virtual machine (a `Member`) with the same disks as its container. So the
 //! copy runs in the container's virtual machine if the container is running. A container that starts during the copy

@@ -1,8 +1,8 @@
 //! Lists and sends the files in a snapshot or a backup of a Linux volume.
 //!
-//! The kernel does not parse ext4. So each command boots a virtual machine of its own, whose *init* (its first process)
-//! mounts the saved volume and reads the files. The command's task serves that machine's disk, so only the blocks that
-//! Linux asks for are read. Nothing is stored, and the machine ends with the task.
+//! The kernel does not parse ext4. So each command boots a virtual machine of its own, whose init mounts the saved
+//! volume and reads the files. The command's task serves that machine's disk, so only the blocks that Linux asks for
+//! are read. Nothing is stored, and the machine ends with the task.
 //!
 //! Limits: one machine for each command. A user's share of the running commands therefore bounds the user's machines.
 

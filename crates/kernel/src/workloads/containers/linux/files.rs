@@ -1,6 +1,6 @@
 //! Accesses the files of a Linux volume through the virtual machine's init.
 //!
-//! The *init* is the first process in the virtual machine. It mounts the volume's ext4, and answers file requests.
+//! The init mounts the volume's ext4, and answers file requests.
 
 use super::member::{VolumeLease, lease_volume};
 use super::{NO_ANSWER, PROTOCOL_ERROR, check_event};

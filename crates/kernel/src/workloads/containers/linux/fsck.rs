@@ -1,7 +1,7 @@
 //! Runs `e2fsck` on a disk, in a virtual machine that does nothing else.
 //!
-//! A damaged file system is untrusted input, so the RayOS kernel never parses one. The *init*, the first process of the
-//! machine, runs `e2fsck` and forwards what it prints.
+//! A damaged file system is untrusted input, so the RayOS kernel never parses one. The init runs `e2fsck` and forwards
+//! what it prints.
 //!
 //! Limits: `FSCKS_MAX` at a time, of which one user may take only a part, and one for each volume.
 

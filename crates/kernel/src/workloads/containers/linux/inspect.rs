@@ -1,6 +1,4 @@
 //! Asks the init for a container's processes and usage.
-//!
-//! The *init* is the first process in the virtual machine that runs a Linux container.
 
 use super::{LinuxProcess, NO_ANSWER, PROTOCOL_ERROR, next_event};
 use crate::subsystem::Failure;

@@ -3,16 +3,7 @@
 //! Only one Linux kernel at a time can mount an ext4 volume, and the containers of a pod share a network namespace. So
 //! containers that share a volume or a pod must run in one virtual machine, although they start and stop separately. If
 //! a new container needs volumes from two running machines, one machine is closed, and its containers restart in the
-//! other. Terms:
-//!
-//! - A *machine* is a virtual machine, and its *init* is the process in it that takes the node's requests.
-//! - A *member* is one user of a machine: a container, a `docker cp` operation, or a lease. It *claims* the disks that
-//!   it needs.
-//! - A *lease* keeps a volume mounted without a container, so that the node can access its files.
-//! - A *root disk* is a container's writable clone of its image.
-//! - A *closing* machine takes no new members, and has told its members to leave.
-//! - A *fenced* machine is paused, because one of its members must not act while the node is out of the cluster.
-//! - A *slot* is the position at which a disk is attached to a machine.
+//! other. A *closing* machine takes no new members, and has told its members to leave.
 //!
 //! Invariants: of the machines that are not closing, at most one claims a given volume or pod. A machine attaches a
 //! volume only when no closing machine still has it attached. A machine changes one disk at a time, in a task that no

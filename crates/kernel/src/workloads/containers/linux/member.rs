@@ -1,9 +1,7 @@
 //! The members of a virtual machine: containers, and leases of volumes.
 //!
 //! A `Member` is a request for a place in a virtual machine. It lists the disks that it needs, which are called its
-//! *claims*. A member stands for a container, for a `docker cp` operation, or for a *lease*. A lease keeps one volume
-//! mounted so that the node can access its files. The *init* is the first process of the virtual machine, and takes the
-//! node's requests. A *root disk* is a container's writable clone of its image.
+//! *claims*.
 //!
 //! A member is shared by its machine and its *holder*, the container or task that created it. The holder may be
 //! cancelled at any time, so the machine does all the cleanup. Once the holder drops the member, the member is

@@ -2,15 +2,10 @@
 //!
 //! RayOS has no Linux system calls, so it runs a Linux image under a real Linux kernel. A container may take over that
 //! kernel, so the node trusts nothing that comes from it: requests have timeouts, and the node enforces limits and
-//! measures usage from outside. Terms:
+//! measures usage from outside.
 //!
-//! - A *machine*, or *sandbox*, is such a virtual machine. Containers that share a pod or a volume share a machine.
-//! - The *init* is the first process of a machine. It takes a `HostRequest` on each vsock stream, answers with
-//!   `Event`s, and starts the containers.
-//! - A `Member` is a container's place in a machine, with the disks that it needs.
-//! - The *pool* is the node's storage pool, which holds images, root disks and volumes.
-//! - A *root disk* is a container's writable clone of its unpacked image.
-//! - A *report* is an event in which the init tells the node a container's resource usage or listening ports.
+//! The init takes a `HostRequest` on each vsock stream, and answers with `Event`s. In some of them, it reports a
+//! container's resource usage or listening ports.
 
 mod container;
 pub(crate) mod copy;

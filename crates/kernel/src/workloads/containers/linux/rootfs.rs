@@ -1,8 +1,6 @@
 //! Prepares the disks of a Linux container for a start or for `docker cp`.
 //!
-//! A *root disk* is a container's writable clone of its unpacked image. A container that a Docker client has created is
-//! *retained*: it keeps its root disk when it exits. Any other container gets a new root disk at each start. The *init*
-//! is the first process in the container's virtual machine, and mounts the disks.
+//! A retained container keeps its root disk when it exits. Any other container gets a new root disk at each start.
 
 use super::member::{DiskName, Member};
 use crate::storage::Storage;

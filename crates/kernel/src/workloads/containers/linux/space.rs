@@ -2,8 +2,7 @@
 //!
 //! Volumes are thinly provisioned, so a storage pool can run out of space while the file system on one of its volumes
 //! still shows free space. Linux copes with a full file system, but not with a disk that refuses writes. So the node
-//! sends the available space to the *init*, the first process of the virtual machine. The init makes the file system
-//! report that it is full before the pool is.
+//! sends the available space to the init. The init makes the file system report that it is full before the pool is.
 
 use super::{Init, next_event};
 use crate::storage::{Storage, volume_client};

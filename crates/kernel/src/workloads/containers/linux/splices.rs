@@ -2,8 +2,8 @@
 //!
 //! Most traffic of a Linux container is routed as packets. The exceptions are health probes, connections with
 //! WebAssembly programs, DNS over TCP, and clients that connect over IPv6 or through the node's TLS layer. In these
-//! cases, the container's TCP connection ends in the node's own network stack, where it is called a *stream*. A
-//! `Splice` copies bytes between a stream and a *pipe*, which is a connection in memory.
+//! cases, the container's TCP connection ends in the node's own network stack, as a stream. A `Splice` copies bytes
+//! between a stream and a pipe.
 //!
 //! Limits: `SPLICES_MAX` splices for each container.
 

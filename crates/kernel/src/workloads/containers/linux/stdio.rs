@@ -1,10 +1,9 @@
 //! Connects Linux processes to their attached clients.
 //!
-//! The node talks to the *init*, the first process of the virtual machine, over one vsock stream for each process. That
-//! stream carries the process's input and output, but also commands such as signals, and the exit code. If either side
-//! stopped reading to slow the other down, those messages would be stuck too. Instead, the node sends at most
-//! `INPUT_BYTES_MAX` of input that the init has not confirmed, and tells the init to hold back output while a client is
-//! behind.
+//! The node talks to the init over one vsock stream for each process. That stream carries the process's input and
+//! output, but also commands such as signals, and the exit code. If either side stopped reading to slow the other down,
+//! those messages would be stuck too. Instead, the node sends at most `INPUT_BYTES_MAX` of input that the init has not
+//! confirmed, and tells the init to hold back output while a client is behind.
 
 use super::{LinuxProcess, next_event};
 use crate::subsystem::Failure;

@@ -1,7 +1,6 @@
 //! Which Linux containers may share a virtual machine, and thus a kernel.
 //!
-//! A *tenant* is the identity that capabilities and quotas apply to. Containers with different `--tenant` options never
-//! share a machine.
+//! Containers with different `--tenant` options never share a machine.
 //!
 //! A privileged container can take over its machine, and with it the secrets, files and addresses of the other
 //! containers there. So it shares a machine only with containers of the same *application*. A container's application

@@ -1,8 +1,5 @@
 //! Connections in memory, and the meter for a container's traffic.
 //!
-//! A *stream* is a connection of the node's network stack. A *pipe* is a connection in memory, for example between two
-//! containers of a pod.
-//!
 //! Limits: a pipe buffers `PIPE_BYTES` in each direction.
 
 use crate::handlers::{DeviceHandlers, Operation};

@@ -1,19 +1,13 @@
 //! A container's network access: its ports and outgoing connections.
 //!
 //! A WebAssembly program has no network stack. The node listens, resolves names and connects on its behalf, and checks
-//! each request against the container's options. Terms:
+//! each request against the container's options. A *listener* is a port that the program listens on, identified by its
+//! index in `listening_ports`.
 //!
-//! - A *listener* is a port that the program listens on, identified by its index in `listening_ports`.
-//! - A *peer* is a container or service that shares a Docker or Compose network with this container.
-//! - A *virtual address* is what a lookup returns for a peer or a service. A replica is chosen only on connect.
-//! - A *pipe* is an in-memory connection within this node, and a *stream* is a TCP connection of the node.
-//! - A *scheduled* service is one whose replicas the cluster places on nodes.
-//!
-//! A *replica* is one container of a scheduled service. A WebAssembly replica accepts all connections from load
-//! balancers and peers on a single port of its node, its *proxy port*. Each such connection begins with a PROXY
-//! protocol header. The header from a load balancer has the client's address and the published port that the client
-//! connected to. The header from a peer has no client address, and has the container's port that the peer wants to
-//! reach.
+//! A WebAssembly replica accepts all connections from load balancers and peers on a single port of its node, its *proxy
+//! port*. Each such connection begins with a PROXY protocol header. The header from a load balancer has the client's
+//! address and the published port that the client connected to. The header from a peer has no client address, and has
+//! the container's port that the peer wants to reach.
 
 mod credential;
 pub(super) mod http_port;

@@ -1,12 +1,10 @@
 //! A container's networks, and how it finds its peers in them.
 //!
-//! A *peer* is a container or service that shares a network with the *client*, the container that looks up a name or
-//! connects. A lookup returns a *virtual address*, which stands for the name. A replica is chosen only on connect.
+//! The *client* is the container that looks up a name or connects.
 //!
-//! As in Docker, any container can take any name in its networks. A *limited user*, who is restricted to some projects,
-//! could use that to intercept what other projects send to each other or to the outside. So a project in which a
-//! limited user has chosen a name or an address is *confined*. Clients in other projects do not see these names and
-//! addresses of a confined project:
+//! As in Docker, any container can take any name in its networks. A limited user could use that to intercept what other
+//! projects send to each other or to the outside. So a project in which a limited user has chosen a name or an address
+//! is *confined*. Clients in other projects do not see these names and addresses of a confined project:
 //! - its fixed IP addresses;
 //! - a name that has a dot, such as `example.com`, or begins with another project's name, such as `shop-db`;
 //! - a name or address that, for the client, also belongs to an ordinary host or to a peer that is not confined;

@@ -5,7 +5,6 @@
 //! module makes a `Decision`: forward, answer or refuse. Terms:
 //!
 //! - A *grant* is an option that allows a destination, such as `--connect`.
-//! - A *peer* is a container or service that shares a Docker or Compose network with the container.
 //! - A *neighbour* is a host in the virtual network that `--network` names.
 //! - The *gateway* is the address at which containers reach their own node.
 //!

@@ -4,9 +4,6 @@
 //! tie it to its project: its `VolumeResource`, the configuration entry for a volume that a Docker client has created,
 //! and its name, such as `shop-data` in the project `shop`. Snapshots, backups, restores and deletion must agree on
 //! what a project contains, so all of them call `ProjectCatalog::contents`.
-//!
-//! A volume's *key* is the name that `--volume` takes. A project's *directory* is the volume that holds the sources of
-//! its bind mounts.
 
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;

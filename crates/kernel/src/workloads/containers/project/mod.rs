@@ -1,7 +1,7 @@
 //! How services and users relate to projects.
 //!
-//! A *project* is a Compose project. The *full name* of one of its services, volumes or secrets begins with the
-//! project's name, such as `shop-db` for `db`. See `rayos_service_spec::project`.
+//! The *full name* of one of a project's services, volumes or secrets begins with the project's name, such as `shop-db`
+//! for `db`. See `rayos_service_spec::project`.
 
 pub(super) mod contents;
 pub(super) mod rehearsal;

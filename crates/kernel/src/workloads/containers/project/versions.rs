@@ -1,10 +1,10 @@
 //! The versions of a project that its snapshots keep.
 //!
-//! A *version* is what a project needs apart from its data: its services with their initial files, their networks, and
-//! the digests of their images. Secrets are not part of it, so that a deleted secret stays deleted. A version's *ID* is
-//! a hash of its content. A snapshot stores only that ID, so the configuration changes only for the first snapshot
-//! after an update. The versions of a project are one resource of the configuration, and are compressed together,
-//! because they differ little. Every node keeps the programs that this resource lists.
+//! A version holds the services with their initial files, their networks, and the digests of their images. Secrets are
+//! not part of it, so that a deleted secret stays deleted. A version's *ID* is a hash of its content. A snapshot stores
+//! only that ID, so the configuration changes only for the first snapshot after an update. The versions of a project
+//! are one resource of the configuration, and are compressed together, because they differ little. Every node keeps the
+//! programs that this resource lists.
 //!
 //! Limits: `STORED_BYTES_MAX` and `PROGRAMS_MAX` for all projects, of which one project gets at most half.
 

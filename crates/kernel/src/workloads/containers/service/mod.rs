@@ -1,18 +1,14 @@
 //! The definition of a service, and its resource in the configuration.
 //!
-//! A *service* is a set of identical containers or virtual machines, its *replicas*. Its `ServiceSpec` says how they
-//! run. Three types carry that specification from the user to the nodes:
+//! A service's `ServiceSpec` says how its replicas run. Three types carry that specification from the user to the
+//! nodes:
 //!
 //! - `ServiceResource` is what the configuration stores. It may be invalid, because it may come from a file.
 //! - `ServiceDefinition` is validated, has its image resolved to a digest, and knows what a replica needs of its node.
 //! - `ServiceTemplate` is what the *planner*, the part of the scheduler that places replicas, works with.
 //!
 //! A definition is computed from the configuration alone. The section in which a service is stored gives its `Binding`.
-//! A service in `[service.NAME]` is *scheduled*: the cluster chooses its nodes. A service in `[node.1.service.NAME]` is
-//! *bound* to node 1, like a static pod of Kubernetes.
-//!
-//! A *retained* service stands for one container of a Docker client, which is kept after it exits. A *job* is a service
-//! that runs on a schedule.
+//! A service in `[service.NAME]` is scheduled, and one in `[node.1.service.NAME]` is bound to node 1.
 
 pub(super) mod docker_syntax;
 mod kind;

@@ -1,7 +1,6 @@
 //! The Docker identity of a container: its ID, name and labels.
 //!
-//! A container that a Docker client creates is stored as a service with one replica and a `ContainerRecord`. Such a
-//! service is called *retained*, because its container stays on its node after it exits, with its output and its files.
+//! A container that a Docker client creates is stored as a service with one replica and a `ContainerRecord`.
 //!
 //! A container has three names: Docker's name, which is in the record; the name of its service, which is derived from
 //! Docker's name; and the name of its replica, which `containers list` shows.

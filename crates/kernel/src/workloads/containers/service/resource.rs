@@ -1,8 +1,7 @@
 //! Registers and checks the configuration resources that containers use.
 //!
-//! A *resource* is a named entry in the configuration, which is either cluster-wide or belongs to one node. The kinds
-//! here are images, secrets, volumes and their initial files, the default registry, and the versions of projects that
-//! snapshots keep.
+//! The kinds of resources here are images, secrets, volumes and their initial files, the default registry, and the
+//! versions of projects that snapshots keep.
 
 use crate::subsystem::Controller;
 use crate::workloads::containers::KeptVersions;

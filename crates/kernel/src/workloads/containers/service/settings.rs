@@ -3,9 +3,7 @@
 //! The `ServiceSpec` says how the container runs, and is the same for all replicas of a service. The other settings say
 //! which container this is, and what the node has assigned to it.
 //!
-//! A container is either *scheduled*, a replica that the cluster has placed, or *bound* to its node, like a static pod
-//! of Kubernetes. An `exec` command or an exec probe can be a container too, with the original as its *parent*. The
-//! *program* is what a container runs: a WebAssembly module, or the command of a Linux image.
+//! An `exec` command or an exec probe can be a container too, with the original as its *parent*.
 
 use crate::workloads::containers::images::stem;
 use crate::workloads::name::{self, Name};

@@ -2,9 +2,6 @@
 //!
 //! A volume is listed if the configuration has a `VolumeResource` for it, if a service mounts it, or if a block volume
 //! stores its data. The block volume is only created when the volume is first used.
-//!
-//! A volume has two names. Its *key*, such as `shop-data`, is the name that RayOS's `--volume` option takes. The name
-//! that Docker's clients see may differ, such as `shop_data`.
 
 use super::mount::{LINUX_PREFIX, PREFIX};
 use crate::storage::Storage;

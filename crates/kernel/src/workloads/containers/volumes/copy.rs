@@ -1,8 +1,7 @@
 //! Copies files between a volume and the exchange partition.
 //!
-//! The *exchange partition* is the node's FAT partition, whose files the shell's `ls` command shows. Running programs
-//! may change the volume during a copy, so each step of the copy looks up its file by path again instead of keeping an
-//! inode.
+//! Running programs may change the volume during a copy, so each step of the copy looks up its file by path again
+//! instead of keeping an inode.
 
 use super::{OpenVolume, SharedVolume};
 use crate::storage::Storage;

@@ -1,8 +1,7 @@
 //! Chooses the size of container volumes, and grows them while they are used.
 //!
-//! A volume is either *local*, in this node's storage pool, or *distributed* over the pools of several nodes. It takes
-//! space only for the data that is written to it. So unless the container's `--disk` option sets a size, the volume is
-//! simply made as large as its pools allow.
+//! A volume takes space only for the data that is written to it. So unless the container's `--disk` option sets a size,
+//! the volume is simply made as large as its pools allow.
 //!
 //! The exception is a *charged* volume: a distributed volume whose whole size counts against a user's quota. It is kept
 //! only somewhat larger than its data, and grows as it fills. The margin between its data and its size is its

@@ -1,8 +1,8 @@
 //! The volumes of containers: mounts them, does their I/O, and grows them.
 //!
-//! A container's volume is a file system on a block volume, which is either *local*, in this node's storage pool, or
-//! *distributed* over the cluster. For a Linux container, this module only creates and grows the block volume, whose
-//! ext4 is mounted in the virtual machine. For WebAssembly programs, the kernel mounts a `FileVolume`.
+//! A container's volume is a file system on a block volume. For a Linux container, this module only creates and grows
+//! the block volume, whose ext4 is mounted in the virtual machine. For WebAssembly programs, the kernel mounts a
+//! `FileVolume`.
 //!
 //! A volume is mounted while a container or a command has a `VolumeHandle` for it. The volume's *tree* holds its
 //! directories and inodes in memory. WebAssembly programs run in time slices on worker cores, so the tree is *lent* to

@@ -1,8 +1,7 @@
 //! Finds or creates a container's volume, and mounts it.
 //!
-//! A volume is either *local*, in this node's storage *pool*, or *distributed* over the cluster. One node at a time
-//! uses a distributed volume, and another node can *take it over*. A new volume of a WebAssembly container can be
-//! *populated* with a copy of the folder of the same name on the *exchange partition*, the node's FAT partition.
+//! One node at a time uses a distributed volume, and another node can *take it over*. A new volume of a WebAssembly
+//! container can be *populated* with a copy of the folder of the same name on the exchange partition.
 
 use super::copy::TreeAccess;
 use super::growth::{GrowthRequest, LINUX_BYTES_MIN};

@@ -1,7 +1,6 @@
 //! Runs compiled components on the kernel's fibers.
 //!
-//! A *component* is a program of the WebAssembly component model. A *fiber* is a stack of its own on which the program
-//! runs, so that it can be suspended anywhere and resumed on another core.
+//! A *component* is a program of the WebAssembly component model.
 
 use super::native::{LARGE_STACK_BYTES, LOST, PAGE_BYTES, SLICE_TICKS, function_range};
 use super::program::{EngineInstance, EngineModule, ProgramError, SliceOutcome};

@@ -1,8 +1,7 @@
 //! Interprets programs, with wasmi. A slice ends when its fuel is spent.
 //!
-//! A *slice* is a program's turn of a few milliseconds on a core. *Fuel* is wasmi's count of the instructions that the
-//! program may still run. A *host call* is a call of a WASI function. A *migration* moves a running program to another
-//! node; its state is called `transit` in the code.
+//! *Fuel* is wasmi's count of the instructions that the program may still run. A *host call* is a call of a WASI
+//! function. The state of a migration is called `transit` in the code.
 
 use super::footprint::Footprint;
 use super::migration::interpreted::WasmiState;

@@ -2,8 +2,8 @@
 //!
 //! A `WasmProgram` is a WebAssembly module or component. `loader.rs` tries to get machine code for the program, and
 //! Wasmtime runs that code natively. If there is no machine code, wasmi interprets the module. Both engines run a
-//! program for one *slice*, a few milliseconds on a worker core, and then hand the program back to the kernel's control
-//! loop. Between two slices, a program can also migrate to another node.
+//! program for one slice, and then hand the program back to the kernel's control loop. Between two slices, a program
+//! can also migrate to another node.
 
 mod compile_service;
 #[cfg(target_os = "none")]

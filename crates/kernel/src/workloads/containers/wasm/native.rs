@@ -1,8 +1,7 @@
 //! Runs compiled programs natively, with Wasmtime.
 //!
-//! A *program* is the WebAssembly module that a container runs. Programs share the worker cores, so each runs for one
-//! *slice*, a few milliseconds, at a time. Machine code does not yield by itself, so a program runs in a *fiber*: a
-//! stack of its own, which can be suspended anywhere and resumed on another core.
+//! Programs share the worker cores, so each runs for one slice at a time. Machine code does not yield by itself, so a
+//! program runs in a fiber.
 //!
 //! A slice ends when the slice timer preempts the fiber, or when a host call (a WASI function) blocks. The blocked call
 //! is retried in a later slice.

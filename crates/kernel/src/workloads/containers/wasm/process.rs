@@ -1,8 +1,7 @@
 //! A WebAssembly program as the process of a container.
 //!
-//! The program runs in *slices*, which are short jobs on worker cores. During a slice, the job owns the program's
-//! *instance*, with its memory, its WASI context and its volumes. So the node can serve the program's connections, or
-//! end it, only between two slices.
+//! During a slice, a job on a worker core owns the program's *instance*, with its memory, its WASI context and its
+//! volumes. So the node can serve the program's connections, or end it, only between two slices.
 
 use super::links::ConnectionLinks;
 use super::program::{Instance, WasmProgram};

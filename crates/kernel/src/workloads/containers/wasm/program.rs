@@ -1,7 +1,7 @@
 //! A WebAssembly program, run one slice at a time on any core.
 //!
-//! A `WasmProgram` is a loaded module or component, and an `Instance` is one execution of it. A *slice* is a turn of a few
-//! milliseconds on a worker core. Between slices the kernel holds the instance, and serves its input and output.
+//! A `WasmProgram` is a loaded module or component, and an `Instance` is one execution of it. Between slices the kernel
+//! holds the instance, and serves its input and output.
 //!
 //! There are two engines: an interpreter, which starts at once, and a native engine, which runs compiled machine code.
 //! The traits `EngineModule` and `EngineInstance` hide the difference.

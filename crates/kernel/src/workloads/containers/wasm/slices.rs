@@ -1,7 +1,6 @@
 //! The timer that preempts compiled programs.
 //!
-//! A *slice* is a program's turn of a few milliseconds on a worker core. The timer ticks only while a program is
-//! running.
+//! The timer ticks only while a program is running.
 
 use super::native;
 use super::program::SLICE;

@@ -1,7 +1,7 @@
 //! The guest's virtio disks (virtio 1.2, 5.2), each backed by a volume.
 //!
 //! A guest's request is split into *parts*, and a *transfer* is the read, write, flush or discard on the volume that
-//! carries out a part. The VM's *tenant* is the identity whose quotas the transfers count against.
+//! carries out a part. Transfers count against the quotas of the VM's tenant.
 //!
 //! Invariants: two transfers that change the same block never run at the same time. The guest sees a write complete
 //! only after the volume has completed it, so any flush that the guest sends afterwards includes that write.

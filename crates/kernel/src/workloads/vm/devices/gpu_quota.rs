@@ -1,6 +1,4 @@
 //! Charges a guest's GPU commands and resources to its tenant.
-//!
-//! The *tenant* is the identity that the VM runs as, and that owns its quotas.
 
 use super::{AdmittedOperation, VmAccount};
 use crate::handlers::Operation;

@@ -3,10 +3,9 @@
 //! A guest can issue device requests faster than the node can serve them, and they are served in the control loop. So
 //! each device handles a limited batch of requests at a time, and asks to be served again if more are left.
 //!
-//! Each VM runs as a *tenant*, an identity that has capabilities and quotas. Disk, network, console, keyboard and GPU
-//! operations must be *admitted*: checked against those capabilities and quotas. A *throttled* operation exceeds a
-//! quota for now, and may be retried later. A *refused* operation gets no retry time. `VmAccount` holds the tenant and
-//! the time of the next retry.
+//! Each VM runs as a tenant. Disk, network, console, keyboard and GPU operations must be *admitted*: checked against
+//! its capabilities and quotas. A *throttled* operation exceeds a quota for now, and may be retried later. A *refused*
+//! operation gets no retry time. `VmAccount` holds the tenant and the time of the next retry.
 
 pub(crate) mod console;
 pub(crate) mod disk;

@@ -1,8 +1,8 @@
 //! Tells a damaged file system from a disk that fails, and remembers which.
 //!
-//! A *sandbox* is a VM that runs Linux containers. Its Linux refuses to mount a damaged ext4, and panics when it meets
-//! damage later. It does the same after I/O errors, as from a full pool. Only the node knows for certain whether it has
-//! failed a request, so it believes a report of damage only for a disk whose requests have all succeeded.
+//! A sandbox's Linux refuses to mount a damaged ext4, and panics when it meets damage later. It does the same after I/O
+//! errors, as from a full pool. Only the node knows for certain whether it has failed a request, so it believes a
+//! report of damage only for a disk whose requests have all succeeded.
 //!
 //! A guest can thus blame only the volumes that it has attached, which it could damage anyway.
 

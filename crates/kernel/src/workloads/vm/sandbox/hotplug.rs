@@ -1,9 +1,7 @@
 //! The disks of a sandbox, which come and go while it runs.
 //!
-//! A *sandbox* is a VM that runs Linux containers. A *slot* is one of the numbered virtual disk devices of a sandbox,
-//! to which a volume can be attached. A *root disk* is the volume with a container's root file system, and is a
-//! writable clone of the container's image. A *retained* root disk is kept while its container is stopped, so that the
-//! container's files survive a restart. Other root disks are temporary.
+//! The root disk of a retained container is kept while the container is stopped, so that its files survive a restart.
+//! Other root disks are temporary.
 //!
 //! Invariant: a detached disk keeps its slot and its volume until its last read or write has ended.
 

@@ -1,7 +1,7 @@
 //! The size of a sandbox, and how much of it its containers may use.
 //!
-//! A *sandbox* is a VM that runs Linux containers, and its *init* is RayOS's process 1 in it. The *cache allowance* is
-//! the memory that the node lets the sandbox use for caches, beyond what its containers have reserved.
+//! The *cache allowance* is the memory that the node lets a sandbox use for caches, beyond what its containers have
+//! reserved.
 
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::settings::PROCESSORS_MAX;

@@ -4,7 +4,7 @@
 //! one, because the containers in the sandbox have work to do in between. The destination opens the stream, and only
 //! when the scheduler has told it to, so no other node can send it a sandbox.
 //!
-//! A *root disk* is copied block by block, including its image, because two nodes do not unpack an image into the same
+//! A root disk is copied block by block, including its image, because two nodes do not unpack an image into the same
 //! blocks. Distributed volumes are not copied. The source flushes them, and the destination attaches them after the
 //! commit. Disk requests that the source has begun end before the state is saved, and all others wait in the guest's
 //! queues for the destination.

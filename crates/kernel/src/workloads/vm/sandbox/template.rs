@@ -3,9 +3,6 @@
 //! Booting Linux for each container would be slow. So the node boots it once, freezes the VM when its init process is
 //! ready and idle, and starts each sandbox from that state. The clones share the template's pages copy-on-write.
 //!
-//! A *sandbox* is a VM that runs Linux containers. The *runtime* is the file with its Linux kernel and its init
-//! process.
-//!
 //! Invariant: the template's VM has never had a disk or served a request, and never runs again once it is frozen. The
 //! template is only memory and a saved state, so a node that shuts down has no VM to stop for it.
 

@@ -1,8 +1,7 @@
 //! Zones: a tree of rules, and a queue that propagates changes to VMs.
 //!
-//! A *zone* is a named group of VMs. Each zone or VM may have a parent, and inherits the rules of its ancestors. A
-//! *rule* allows or denies a capability, sets a quota, or filters packets. All rules that apply to a VM form its
-//! *policy* (`VmPolicy`).
+//! Each zone or VM may have a parent, and inherits the rules of its ancestors. A *rule* allows or denies a capability,
+//! sets a quota, or filters packets. All rules that apply to a VM form its *policy* (`VmPolicy`).
 //!
 //! One change can affect every VM, and applying a policy needs the VM's lock, which a vCPU may hold. So changes are
 //! queued, and delivered to a few VMs in each tick. Each running VM records how many changes it has seen.

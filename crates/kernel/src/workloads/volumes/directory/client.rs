@@ -1,7 +1,7 @@
 //! Operations on a file in the directory of a project.
 //!
-//! A project's *directory* is the volume that holds the sources of its bind mounts. A Linux virtual machine mounts the
-//! volume and answers the requests, so the responses are not trusted. Callers must check the user's rights.
+//! A Linux virtual machine mounts the directory's volume and answers the requests, so the responses are not trusted.
+//! Callers must check the user's rights.
 
 use super::forward::{self, CallError};
 use super::server::{self, DirectoryReply, DirectoryRequest, REQUEST_TIMEOUT};

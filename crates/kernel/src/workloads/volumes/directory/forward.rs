@@ -1,8 +1,8 @@
 //! Forwards requests to access or flush a volume to the node that has it.
 //!
-//! A *call* sends one request and receives one reply over a *stream*, a channel between two nodes. Opening a stream
-//! costs no round trip, because all streams to a node share one connection. A request is delivered at most once, so the
-//! caller decides whether to repeat a call.
+//! A *call* sends one request and receives one reply over a stream between two nodes. Opening a stream costs no round
+//! trip, because all streams to a node share one connection. A request is delivered at most once, so the caller decides
+//! whether to repeat a call.
 
 use super::server::serve_forwarded;
 use super::sync::serve_sync;

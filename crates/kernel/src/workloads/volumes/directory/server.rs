@@ -1,8 +1,7 @@
 //! Serves the files in the directories of projects, one task per directory.
 //!
-//! A project's *directory* is the volume that holds the sources of its bind mounts. Its *home* is the one node that may
-//! mount the volume. On that node, the task *leases* the volume: it mounts the volume in a Linux virtual machine, and
-//! keeps it mounted for a while after the last request.
+//! On the directory's home, the task mounts the volume in a Linux virtual machine, and keeps it mounted for a while
+//! after the last request.
 //!
 //! Limits: `OPEN_DIRECTORIES_MAX`, of which one user may take only a part, and `FORWARDED_REQUESTS_MAX`; further
 //! requests wait. Each client has at most one request in a queue.

@@ -1,7 +1,7 @@
 //! Flushes the volumes of containers before a snapshot, on whichever node.
 //!
-//! To *sync* a volume is to flush its pending writes. A distributed volume's *writer* is the node that has it attached.
-//! If the writer is another node, the request goes over a *stream*, a channel between two nodes.
+//! To *sync* a volume is to flush its pending writes. If a distributed volume's writer is another node, the request
+//! goes over a stream to that node.
 //!
 //! Limits: one task for each volume. The tasks run concurrently, so a virtual machine that hangs does not delay the
 //! other volumes. Only a distributed volume needs a stream, and there are far fewer such volumes

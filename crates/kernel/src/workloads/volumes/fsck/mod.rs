@@ -1,8 +1,7 @@
 //! Checks and repairs the file system of a Linux container's volume.
 //!
-//! The work is done by the volume's *home*: the node in whose pool a *local* volume is, or the *writer* of a
-//! *distributed* one, which is the node that has it attached. A command on any node opens a stream to the home, and the
-//! work ends when that stream closes.
+//! The work is done by the volume's home. A command on any node opens a stream to the home, and the work ends when that
+//! stream closes.
 //!
 //! A check reads a temporary clone, so the volume may be in use. A repair changes the volume itself, so no container
 //! may mount the volume meanwhile. The home refuses that by its `FsckTable`, and other nodes by a lock in the catalog.

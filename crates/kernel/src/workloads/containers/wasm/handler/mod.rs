@@ -1,8 +1,8 @@
 //! HTTP handlers: a new instance of the program answers each request.
 //!
-//! A *handler* is a container that runs a CGI program. The node speaks HTTP with the client, passes the request to the
-//! program in environment variables and standard input, and turns the program's standard output into the response. To
-//! the rest of the kernel, a handler looks like any other container that listens on a port.
+//! A handler runs a CGI program. The node speaks HTTP with the client, passes the request to the program in environment
+//! variables and standard input, and turns the program's standard output into the response. To the rest of the kernel,
+//! a handler looks like any other container that listens on a port.
 //!
 //! A handler runs only one instance of its program at a time, so the container's resource limits need not be divided
 //! among instances. Requests and responses are buffered whole, so no instance waits for a slow client. The *buffer

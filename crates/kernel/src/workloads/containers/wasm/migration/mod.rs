@@ -2,13 +2,13 @@
 //!
 //! The program must move with its memory and its TCP connections, pause only briefly, and never run on both nodes, even
 //! if one of them fails midway. This module moves WebAssembly programs. The scheduler starts a migration on both nodes,
-//! the *source* and the *destination*, and each node reports whether it ends up with the container.
+//! and each node reports whether it ends up with the container.
 //!
 //! While the program runs, the source copies its memory in *passes*, each of which sends the pages that have changed
 //! since the last. The source then stops the program at a system call, and sends the last pages and all other state.
 //! Once the destination has everything, the source sends `Commit`. The container has an IP address of its own, its
-//! *floating address*, which moves with it, so its connections survive. An HTTP *handler* (a program that is run anew
-//! for each request) has no memory to copy, and is stopped between two requests.
+//! *floating address*, which moves with it, so its connections survive. An HTTP handler has no memory to copy, and is
+//! stopped between two requests.
 //!
 //! Limits: a node takes part in one migration at a time.
 //!

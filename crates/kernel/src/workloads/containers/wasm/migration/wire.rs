@@ -1,6 +1,4 @@
 //! The migration protocol between two nodes.
-//!
-//! A running container moves from the *source* node to the *destination* node.
 
 use crate::cluster::Cluster;
 use crate::subsystem::KernelContext;
