@@ -15,8 +15,8 @@ impl Tenant {
     /// The number of standard tenants, which always appear in listings. Other tenants take no memory until they are
     /// used.
     pub const STANDARD_COUNT: usize = 8;
-    /// Tenants from this number on are leased to pods and virtual machines.
-    pub(crate) const FIRST_LEASED: usize = 64;
+    /// Tenants from this number on are temporary: the node allocates them to pods and virtual machines.
+    pub(crate) const FIRST_TEMPORARY: usize = 64;
 
     /// Returns the tenant with this number, or `None` if the number is out of range.
     pub const fn new(number: usize) -> Option<Self> {
@@ -38,8 +38,8 @@ impl Tenant {
         self.0 as usize
     }
 
-    pub const fn is_leased(self) -> bool {
-        self.index() >= Self::FIRST_LEASED
+    pub const fn is_temporary(self) -> bool {
+        self.index() >= Self::FIRST_TEMPORARY
     }
 
     pub fn all() -> impl Iterator<Item = Self> {

@@ -53,7 +53,7 @@ const RESERVED_BLOCKS: u64 = 4096;
 /// Even in a full pool, a service can write the small files that it needs to start.
 const ROOM_BLOCKS_MIN: u64 = 256;
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long requests for files may go on after their lease.
+/// How long requests for files may go on after the node has let go of their volume.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Unmounting a root disk first writes its dirty pages.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(300);

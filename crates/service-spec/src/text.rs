@@ -101,7 +101,7 @@ impl TextForm for Tenant {
     const EXPECTED: &str = "the number of a tenant, from 1 to 63";
 
     fn parse_text(text: &str) -> Option<Self> {
-        Self::parse(text).filter(|it| !it.is_leased())
+        Self::parse(text).filter(|it| !it.is_temporary())
     }
 
     fn to_text(&self) -> String {

@@ -52,8 +52,8 @@ pub struct Security {
     gate: GateCounts,
     /// The policy epoch and subject count for which the device capability masks were last computed.
     enforced: Option<(u64, usize)>,
-    /// The tenants that workloads have leased.
-    leased: SortedSet<Tenant>,
+    /// The tenants that are allocated to workloads.
+    allocated_tenants: SortedSet<Tenant>,
     /// Digests of the compiled programs already measured. The event log's capacity bounds this set.
     programs: SortedSet<Digest>,
     /// Receives the digest of the kernel's code once it has been computed.
@@ -97,7 +97,7 @@ impl Security {
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),
             gate: GateCounts::default(),
             enforced: None,
-            leased: SortedSet::new(),
+            allocated_tenants: SortedSet::new(),
             programs: SortedSet::new(),
             code: None,
             anchoring: None,

@@ -110,15 +110,17 @@ impl StandingCapabilities {
         parse_capabilities(&self.standing)?;
         match parse_subject(name)? {
             Subject::User(id) => User::find(config, id.name()).map(drop),
-            it if is_leased(it) => Err("that tenant's capabilities come from its workload".into()),
+            it if is_temporary(it) => {
+                Err("that tenant's capabilities come from its workload".into())
+            }
             it if it.to_string() != name => Err(format_args!("write {it}").into()),
             _ => Ok(()),
         }
     }
 }
 
-pub(super) const fn is_leased(subject: Subject) -> bool {
-    matches!(subject, Subject::Tenant(tenant) if tenant.is_leased())
+pub(super) const fn is_temporary(subject: Subject) -> bool {
+    matches!(subject, Subject::Tenant(tenant) if tenant.is_temporary())
 }
 
 fn check(config: &Configuration) -> Result<(), ResourceError> {
@@ -173,7 +175,7 @@ fn apply(
     errors.extend(replaced.err());
 
     let subjects = Subject::all()
-        .filter(|it| !is_leased(*it))
+        .filter(|it| !is_temporary(*it))
         .chain(users.subjects());
     let mut wanted = Vec::from_iter(subjects.map(|it| (it, StandingCapabilities::of(config, it))));
     // Users are always set, which makes them known to the grants and thus subject to the policy's masks.

@@ -1,6 +1,6 @@
 //! Security of workloads: their launch, tenants and access checks.
 //!
-//! Invariant: a leased tenant inherits no capability or quota from its previous lease.
+//! Invariant: a temporary tenant inherits no capability or quota from its previous workload.
 
 use super::{Lookup, Security};
 use crate::handlers::DeviceHandlers;
@@ -168,22 +168,22 @@ impl Security {
         Ok(())
     }
 
-    /// Leases a free tenant, and gives it the default quotas and these capabilities for the whole lease.
-    pub fn lease_tenant(
+    /// Allocates a temporary tenant, and gives it the default quotas and these capabilities until it is released.
+    pub fn allocate_tenant(
         cx: &mut KernelContext,
         capabilities: CapabilitySet,
     ) -> Result<Tenant, &'static str> {
-        let leased = &mut cx.get_mut::<Self>().leased;
-        let free = Tenant::all().find(|it| it.is_leased() && !leased.contains(it));
+        let allocated = &mut cx.get_mut::<Self>().allocated_tenants;
+        let free = Tenant::all().find(|it| it.is_temporary() && !allocated.contains(it));
         let tenant = free.ok_or("all tenants are in use; remove a pod or a virtual machine")?;
-        leased.insert(tenant);
+        allocated.insert(tenant);
         reset(cx, tenant, capabilities);
         Ok(tenant)
     }
 
-    /// Ends a tenant's lease and revokes all of the tenant's rights.
+    /// Frees a temporary tenant and revokes all of its rights.
     pub fn release_tenant(cx: &mut KernelContext, tenant: Tenant) {
-        if cx.get_mut::<Self>().leased.remove(&tenant) {
+        if cx.get_mut::<Self>().allocated_tenants.remove(&tenant) {
             reset(cx, tenant, CapabilitySet::NONE);
         }
     }

@@ -79,7 +79,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let now = cx.now();
     let queues = &mut cx.get_mut::<Storage>().queues;
-    for tenant in Tenant::all().filter(|it| !it.is_leased()) {
+    for tenant in Tenant::all().filter(|it| !it.is_temporary()) {
         let name = format!("tenant-{tenant}");
         let wanted: IoLimitConfig = config.get(&name).unwrap_or_default();
         if let Ok(rate) = wanted.parse(&name)

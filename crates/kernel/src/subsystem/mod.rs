@@ -48,7 +48,7 @@ pub use sampler::SampleSchedule;
 pub use saved::SavedSettings;
 pub(crate) use settings::settings;
 pub use settings::{
-    LEASED_TENANT_NOTE, change_setting, number_in, or_off, parse_time, tenant_named,
+    TEMPORARY_TENANT_NOTE, change_setting, number_in, or_off, parse_time, tenant_named,
 };
 pub(crate) use task::ProgressLine;
 pub use task::{

@@ -86,14 +86,15 @@ pub fn or_off<T>(
     }
 }
 
-/// Parses the name of a tenant's resource. Leased numbers pass from one workload to the next, so they have none.
+/// Parses the name of a tenant's resource. Temporary tenants pass from one workload to the next, so they have none.
 pub fn tenant_named(name: &str) -> Result<Tenant, &'static str> {
-    let tenant = Tenant::parse(name).filter(|it| !it.is_leased() && name == format!("tenant-{it}"));
+    let tenant =
+        Tenant::parse(name).filter(|it| !it.is_temporary() && name == format!("tenant-{it}"));
     tenant.ok_or("invalid name; expected tenant-0 to tenant-63")
 }
 
-/// The last line of the answer of a command that limits a leased tenant.
-pub const LEASED_TENANT_NOTE: &str = "temporary: this tenant's number is leased to a workload";
+/// The last line of the answer of a command that limits a temporary tenant.
+pub const TEMPORARY_TENANT_NOTE: &str = "temporary: this tenant's number is leased to a workload";
 
 /// Parses a time such as `2030-01-31T12:00:00Z`.
 pub fn parse_time(text: &str) -> Option<WallTime> {

@@ -95,10 +95,10 @@ fn set(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
     let key = resource.name();
     let shown = describe_limit(limit, resource);
     let answer = format!("{key} of tenant {tenant} set to {shown}");
-    if tenant.is_leased() {
+    if tenant.is_temporary() {
         let now = cx.now();
         cx.handlers.set_quota(now, tenant, resource, limit);
-        report.text("").line(&*answer).line(LEASED_TENANT_NOTE);
+        report.text("").line(&*answer).line(TEMPORARY_TENANT_NOTE);
         return Ok(CommandOutcome::Done);
     }
     let value = word
@@ -151,7 +151,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let now = cx.now();
-    for tenant in Tenant::all().filter(|it| !it.is_leased()) {
+    for tenant in Tenant::all().filter(|it| !it.is_temporary()) {
         let wanted: QuotaConfig = config.get(&format!("tenant-{tenant}")).unwrap_or_default();
         for quota in Vec::from_iter(cx.handlers.quotas(tenant)) {
             if let Ok(limit) = wanted.limit(tenant, quota.resource)

@@ -37,9 +37,9 @@ struct Area {
 }
 
 /// An area in use, and the pool that it returns to.
-struct Lease(Area, &'static Spares);
+struct PooledArea(Area, &'static Spares);
 
-impl Lease {
+impl PooledArea {
     fn new(
         spares: &'static Spares,
         bytes: u64,
@@ -63,15 +63,15 @@ impl Lease {
             },
         };
 
-        let mut lease = Self(area, spares);
-        lease.resize(bytes)?;
+        let mut pooled = Self(area, spares);
+        pooled.resize(bytes)?;
 
         // Another core may have remapped these addresses since the current time slice began.
         sync_tlb();
         if is_cleared {
-            lease.clear(area.mapped.min(bytes));
+            pooled.clear(area.mapped.min(bytes));
         }
-        Ok(lease)
+        Ok(pooled)
     }
 
     fn resize(&mut self, bytes: u64) -> Result<(), MemoryError> {
@@ -110,7 +110,7 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
+impl Drop for PooledArea {
     fn drop(&mut self) {
         let Self(area, spares) = *self;
         let surplus = if area.mapped > SPARE_BYTES_MAX || has_lost_pages(area.start) {
@@ -132,13 +132,13 @@ impl Drop for Lease {
 /// Allocates a stack in its own area, with a guard below.
 pub fn allocate_stack(bytes: usize) -> Result<Box<dyn AsMut<[u8]> + Send>, MemoryError> {
     let bytes = bytes as u64;
-    let lease = Lease::new(&STACKS, bytes, bytes, STACK_GUARD_BYTES, false)?;
-    Ok(Box::new(lease))
+    let pooled = PooledArea::new(&STACKS, bytes, bytes, STACK_GUARD_BYTES, false)?;
+    Ok(Box::new(pooled))
 }
 
-impl AsMut<[u8]> for Lease {
+impl AsMut<[u8]> for PooledArea {
     fn as_mut(&mut self) -> &mut [u8] {
-        // SAFETY: these bytes are mapped and writable, and only the lease has access to them.
+        // SAFETY: these bytes are mapped and writable, and only this value has access to them.
         unsafe { core::slice::from_raw_parts_mut(self.0.start as *mut u8, self.0.mapped as usize) }
     }
 }
@@ -151,14 +151,14 @@ unsafe impl MemoryCreator for LinearMemoryCreator {
         let bytes = request.minimum() as u64;
         let capacity = request.reserved_size_in_bytes() as u64;
         let guard = request.guard_size_in_bytes() as u64;
-        let lease = Lease::new(&MEMORIES, bytes, capacity, guard, true).map_err(failed)?;
-        fiber::add_memory(lease.0.start);
-        Ok(Box::new(lease))
+        let pooled = PooledArea::new(&MEMORIES, bytes, capacity, guard, true).map_err(failed)?;
+        fiber::add_memory(pooled.0.start);
+        Ok(Box::new(pooled))
     }
 }
 
 // SAFETY: the memory never moves, and grows by whole zeroed pages.
-unsafe impl LinearMemory for Lease {
+unsafe impl LinearMemory for PooledArea {
     fn byte_size(&self) -> usize {
         self.0.mapped as usize
     }

@@ -1,7 +1,7 @@
 //! `cap`: shows, grants, delegates and revokes capabilities.
 
 use crate::security::parse::{ParseResult, invalid, parse_capabilities, parse_subject};
-use crate::security::resources::{StandingCapabilities, is_leased};
+use crate::security::resources::{StandingCapabilities, is_temporary};
 use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use alloc::format;
@@ -185,7 +185,7 @@ fn set_standing(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Com
     let standing = set_text(capabilities, CapabilitySet::ALL);
     let name = subject.to_string();
     let answer = format!("{subject} holds {standing}");
-    if !is_leased(subject) {
+    if !is_temporary(subject) {
         let resource = StandingCapabilities { standing };
         return configure(call, cx, move |config, cx| {
             resolve(subject, cx)?;

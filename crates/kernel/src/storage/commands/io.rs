@@ -207,11 +207,11 @@ fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
     let bytes_per_s = parse_rate_limit(word, Unit::Bytes, "bytes/s")?;
     let shown = bytes_per_s.map_or("none".into(), |it| format!("{it} bytes/s"));
     let answer = format!("limit of tenant {tenant} set to {shown}");
-    if tenant.is_leased() {
+    if tenant.is_temporary() {
         let now = cx.now();
         let queues = &mut cx.get_mut::<Storage>().queues;
         queues.set_bandwidth_limit(now, tenant, bytes_per_s);
-        report.text("").line(&*answer).line(LEASED_TENANT_NOTE);
+        report.text("").line(&*answer).line(TEMPORARY_TENANT_NOTE);
         return Ok(CommandOutcome::Done);
     }
     let name = format!("tenant-{tenant}");

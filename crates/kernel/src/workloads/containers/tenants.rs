@@ -219,7 +219,7 @@ impl TemporaryTenants {
     }
 
     fn allocate(&mut self, cx: &mut KernelContext) -> Result<SharedTenant, ProgramError> {
-        let tenant = SharedTenant::new(Security::lease_tenant(cx, CapabilitySet::NONE)?);
+        let tenant = SharedTenant::new(Security::allocate_tenant(cx, CapabilitySet::NONE)?);
         // Give the tenant the kernel's quotas, which are unlimited. Until an operator sets a quota, the container is
         // therefore limited only by its own options.
         cx.handlers.reset_quotas(*tenant, Tenant::KERNEL);

@@ -292,7 +292,7 @@ pub(super) const PLACEMENT_OPTIONS: &[OptionSpec<TaskOptions>] = choices! { it, 
     "--vm NAME" "run this virtual machine",
         "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Guest(name::parse(word)?)));
     "--tenant TENANT" "run the jobs of this tenant",
-        "0 to 63" => it.set_work(RealTimeWork::Tenant, Some(Client::Tenant(Tenant::parse(word).filter(|it| !it.is_leased())?)));
+        "0 to 63" => it.set_work(RealTimeWork::Tenant, Some(Client::Tenant(Tenant::parse(word).filter(|it| !it.is_temporary())?)));
     "--group" "be a group of other tasks",
         "" => it.set_work(RealTimeWork::Group, None);
     "--service" "be a service that other tasks call",

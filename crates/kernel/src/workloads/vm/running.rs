@@ -157,7 +157,7 @@ impl RunningVm {
         } = parts;
         let now = cx.now();
 
-        let tenant = Security::lease_tenant(cx, CapabilitySet::NONE)?;
+        let tenant = Security::allocate_tenant(cx, CapabilitySet::NONE)?;
         let link = if settings.spec.port.is_empty() && !settings.is_sandbox {
             None
         } else {

@@ -2,7 +2,7 @@
 //!
 //! The init mounts the volume's ext4, and answers file requests.
 
-use super::member::{VolumeLease, lease_volume};
+use super::member::{MountedVolume, mount_in_sandbox};
 use super::{NO_ANSWER, PROTOCOL_ERROR, check_event};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::volumes::DiskOptions;
@@ -20,7 +20,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) struct VolumeFiles {
     stream: VsockStream,
-    lease: VolumeLease,
+    mounted: MountedVolume,
 }
 
 impl VolumeFiles {
@@ -40,9 +40,9 @@ impl VolumeFiles {
             user,
             must_be_attached,
         };
-        let lease = lease_volume(cx, volume, options).await?;
-        let stream = lease.request(&HostRequest::ServeFiles { slot: lease.slot });
-        let files = Self { stream, lease };
+        let mounted = mount_in_sandbox(cx, volume, options).await?;
+        let stream = mounted.request(&HostRequest::ServeFiles { slot: mounted.slot });
+        let files = Self { stream, mounted };
         match check_event(Some(files.receive(cx).await?))? {
             Some(Event::Started) => Ok(files),
             _ => Err(PROTOCOL_ERROR.into()),
@@ -52,7 +52,7 @@ impl VolumeFiles {
     /// Whether no more requests can be served. The owner must then drop this value, so that the volume can be
     /// unmounted.
     pub(crate) fn is_closed(&self) -> bool {
-        self.lease.is_revoked() || self.stream.is_peer_finished()
+        self.mounted.is_revoked() || self.stream.is_peer_finished()
     }
 
     /// Sends a request and waits for the response. After a failure, no further request must be sent.

@@ -46,7 +46,8 @@ pub(crate) struct SharedMachines {
     all: Vec<SharedMachine>,
     unplaced: Vec<Rc<Member>>,
     /// The disks of machines that have migrated away, each with the time until which only a container may claim it. A
-    /// lease or a copy would take the volume from the migrated machine, or change it behind that machine's caches.
+    /// `MountedVolume` or a copy would take the volume from the migrated machine, or change it behind that machine's
+    /// caches.
     handed_over: Vec<(DiskName, Instant)>,
 }
 
@@ -123,14 +124,14 @@ impl SharedMachines {
         })
     }
 
-    /// Returns the volumes that are mounted only for a `VolumeLease`, and not for a container.
-    pub(crate) fn leased_volumes(&self) -> Vec<(Name, DiskOptions)> {
-        let mut leased = Vec::new();
+    /// Returns the volumes that are mounted only for a `MountedVolume`, and not for a container.
+    pub(crate) fn volumes_without_container(&self) -> Vec<(Name, DiskOptions)> {
+        let mut volumes = Vec::new();
         for machine in &self.all {
-            for lease in machine.live_members().filter(|it| it.container.is_none()) {
-                if let Some(disk) = lease.disks.first()
+            for member in machine.live_members().filter(|it| it.container.is_none()) {
+                if let Some(disk) = member.disks.first()
                     && let DiskName::Volume(name) = &disk.name
-                    && lease.phase.get() == MemberPhase::Attached
+                    && member.phase.get() == MemberPhase::Attached
                     && machine
                         .members
                         .iter()
@@ -138,11 +139,11 @@ impl SharedMachines {
                         .count()
                         == 1
                 {
-                    leased.push((name.clone(), lease.disk_options));
+                    volumes.push((name.clone(), member.disk_options));
                 }
             }
         }
-        leased
+        volumes
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -493,8 +494,8 @@ impl SharedMachine {
         }
         let is_shutting_down = cx.get::<Guests>().is_shutting_down();
         if is_shutting_down || self.is_closing || self.init.departure().is_some() {
-            for lease in self.members.extract_if(.., |it| it.container.is_none()) {
-                lease.fail("the volume is being unmounted; try again");
+            for member in self.members.extract_if(.., |it| it.container.is_none()) {
+                member.fail("the volume is being unmounted; try again");
             }
         }
         for member in self.live_members().filter(|it| it.is_abandoned()) {

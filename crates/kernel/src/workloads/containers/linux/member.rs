@@ -1,4 +1,4 @@
-//! The members of a virtual machine: containers, and leases of volumes.
+//! The members of a virtual machine: containers, copies and mounted volumes.
 //!
 //! A `Member` is a request for a place in a virtual machine. It lists the disks that it needs, which are called its
 //! *claims*.
@@ -80,7 +80,7 @@ pub(super) struct ContainerClaim {
 }
 
 pub(crate) struct Member {
-    /// What a container needs besides disks. `None` for a `VolumeLease`, which only keeps a volume mounted.
+    /// What a container needs besides disks. `None` for a `MountedVolume`, which only keeps a volume mounted.
     pub(super) container: Option<ContainerClaim>,
     /// For `docker diff`, a fresh clone of the image to compare the root disk with.
     pub(super) image: Option<RootDisk>,
@@ -107,7 +107,7 @@ pub(crate) struct Member {
 }
 
 /// Keeps a volume mounted and writable.
-pub(crate) struct VolumeLease {
+pub(crate) struct MountedVolume {
     pub slot: usize,
     vsock: Vsock,
     member: Rc<Member>,
@@ -117,25 +117,25 @@ pub(crate) struct VolumeLease {
 ///
 /// A distributed (replicated) volume is attached to one node at a time, and this call may take it away from another
 /// node. So the caller must make sure that no other node is using the volume.
-pub(crate) async fn lease_volume(
+pub(crate) async fn mount_in_sandbox(
     cx: &mut TaskContext,
     volume: &Name,
     options: DiskOptions,
-) -> Result<VolumeLease, Failure> {
+) -> Result<MountedVolume, Failure> {
     cx.with(|cx, _| cx.machine.check_virtualization())?;
     let name = DiskName::Volume(volume.clone());
     let mut member = Member::new(options, INIT_LIMITS);
     member.claim(name.clone(), true);
     let member = Rc::new(member);
     member.join(cx).await?;
-    Ok(VolumeLease {
+    Ok(MountedVolume {
         slot: member.slot_of(&name)?,
         vsock: member.init()?.sandbox.vsock.clone(),
         member,
     })
 }
 
-impl VolumeLease {
+impl MountedVolume {
     pub(crate) fn is_revoked(&self) -> bool {
         self.member.is_evicted.get() || self.member.has_ended()
     }

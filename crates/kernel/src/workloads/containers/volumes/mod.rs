@@ -239,7 +239,8 @@ impl ContainerVolumes {
     pub(super) fn step(&mut self, table: &ContainerTable, cx: &mut KernelContext) {
         self.client.step(cx);
         if self.growth.is_due(cx.now()) {
-            let wanted = growth_requests(&table.all, &table.machines.leased_volumes(), cx);
+            let wanted =
+                growth_requests(&table.all, &table.machines.volumes_without_container(), cx);
             self.growth.step(cx, wanted);
         }
 
@@ -333,7 +334,7 @@ impl ContainerVolumes {
 
 fn growth_requests(
     containers: &[Container],
-    leased: &[(Name, DiskOptions)],
+    without_container: &[(Name, DiskOptions)],
     cx: &KernelContext,
 ) -> Vec<GrowthRequest> {
     let volumes = &cx.get::<Storage>().volumes;
@@ -363,7 +364,7 @@ fn growth_requests(
         }
     }
 
-    for (name, options) in leased {
+    for (name, options) in without_container {
         let name = VolumeName::format(format_args!("{}{name}", mount::LINUX_PREFIX));
         let local_bytes = growth::local_linux_bytes(pool_bytes, options.bytes);
         if let Some(bytes) = growth::wanted_bytes(volumes, &name, options.bytes, local_bytes) {

@@ -2,11 +2,10 @@
 //!
 //! Clients reach the cluster at one floating IP address, which must move when its node fails, but must never be on two
 //! nodes at once. A node *claims* the address by a conditional write to the replicated store, and becomes its *holder*.
-//! The holder has a *lease*: it may answer at the address for a limited time, and extends that time by reading the
-//! store. The leader deletes the claim of a holder that has gone silent. A node that has lost the address or has handed
-//! it over is called the *predecessor* until its connections have ended. Connections to the published ports of Linux
-//! containers do not end at the node, but are flows of its container router, which the predecessor gives to the new
-//! holder.
+//! The holder has the address lease, and renews it by reading the store. The leader deletes the claim of a holder that
+//! has gone silent. A node that has lost the address or has handed it over is called the *predecessor* until its
+//! connections have ended. Connections to the published ports of Linux containers do not end at the node, but are flows
+//! of its container router, which the predecessor gives to the new holder.
 //!
 //! `rayos_planner::address` has the rules of the lease, and `rayos_ip::cluster_address` answers at the address.
 

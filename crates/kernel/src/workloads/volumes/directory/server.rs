@@ -5,7 +5,7 @@
 //!
 //! Limits: `OPEN_DIRECTORIES_MAX`, of which one user may take only a part, and `FORWARDED_REQUESTS_MAX`; further
 //! requests wait. Each client has at most one request in a queue.
-//! Invariant: a volume is leased only while the scheduler has not given it to a replica on another node.
+//! Invariant: a volume is mounted only while the scheduler has not given it to a replica on another node.
 
 use super::forward;
 use crate::cluster::kv::TableUpdate;
@@ -256,7 +256,7 @@ async fn serve(cx: &mut TaskContext, project: &ProjectName, queue: &RequestQueue
     let Some((mut request, mut sender)) = queue.borrow_mut().pop_front() else {
         return;
     };
-    let files = match Box::pin(lease(cx, project, &request)).await {
+    let files = match Box::pin(mount(cx, project, &request)).await {
         Ok(files) => files,
         Err(reply) => return sender.send(reply),
     };
@@ -289,7 +289,7 @@ async fn serve(cx: &mut TaskContext, project: &ProjectName, queue: &RequestQueue
     }
 }
 
-async fn lease(
+async fn mount(
     cx: &mut TaskContext,
     project: &ProjectName,
     request: &DirectoryRequest,
