@@ -1,7 +1,7 @@
 //! Copies files into and out of a container, as tar archives.
 //!
-//! The node sends an `ArchiveSpec` to the init process of a Linux VM, which does the copying. A *slot* is the position
-//! at which a disk is attached to that VM. A *root disk* is a container's writable clone of its image.
+//! The node sends an `ArchiveSpec` to the init process of a sandbox, which does the copying. A *slot* is the position
+//! at which a disk is attached to that sandbox. A *root disk* is a container's writable clone of its image.
 
 use crate::MountSpec;
 use alloc::string::String;

@@ -1,6 +1,6 @@
 //! Access to the files of a volume.
 //!
-//! A node sends `PathRequest`s over a vsock stream to the init process of the Linux VM that has mounted the volume.
+//! A node sends `PathRequest`s over a vsock stream to the init process of the sandbox that has mounted the volume.
 //!
 //! There are no file handles: each request names its path. So a node can forward a request to the node that has the
 //! volume, without keeping any state.

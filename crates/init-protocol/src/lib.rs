@@ -1,8 +1,8 @@
-//! The protocol between a node and the init process of its Linux VMs.
+//! The protocol between a node and the init process of its sandboxes.
 //!
-//! RayOS runs Linux containers in a virtual machine, also called the *machine* or the *guest*. Its process 1 is the
-//! *init*, which mounts disks, and starts and watches containers on behalf of the node (the *host*). A *slot* is the
-//! position at which the node has attached a disk to the VM. The *runtime* is the file with Linux and the init.
+//! RayOS runs Linux containers in virtual machines, called *sandboxes*. Process 1 of each is the *init*, which mounts
+//! disks, and starts and watches containers on behalf of the node (the *host*). A *slot* is the position at which the
+//! node has attached a disk to the sandbox. The *runtime* is the file with Linux and the init.
 //!
 //! Both sides listen on vsock port `PORT`. The side that opens a stream sends one request, and its peer answers with
 //! `Event`s. A message is its length as a little-endian `u32`, followed by its postcard encoding. The node does not
@@ -69,8 +69,8 @@ pub const RUNTIME_SIGNATURE: &[u8; 8] = b"RAYLINUX";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GuestRequest {
-    /// The init has booted and accepts requests. The node may now clone the VM to get further VMs without booting them.
-    /// The node does not answer.
+    /// The init has booted and accepts requests. The node may now clone the virtual machine to get sandboxes without
+    /// booting them. The node does not answer.
     Ready { version: u32 },
 }
 
@@ -99,8 +99,8 @@ pub enum HostRequest {
     /// Opens the stream on which the node sends a `CacheAllowance` whenever the allowance changes. The init keeps
     /// answering with `Event::Reclaimable`.
     LimitCaches,
-    /// Gives a VM that was just cloned from a booted one a new seed for its random number generator, and sets its wall
-    /// clock as `SetTime` does. This must be the first request, and is sent only once. Answered by `Started`.
+    /// Gives a sandbox that was just cloned from the template a new seed for its random number generator, and sets its
+    /// wall clock as `SetTime` does. This must be the first request, and is sent only once. Answered by `Started`.
     Resume {
         seed: [u8; 32],
         time_ns: Option<u64>,
@@ -119,7 +119,7 @@ pub enum HostRequest {
     /// Flushes a volume's file system. After `Exited(0)`, all earlier writes to its files have reached the volume.
     Sync { slot: usize },
     /// Mounts a disk read-only, which replays its journal, and reads files from it. Answered by `ArchiveEvent`s. The
-    /// disk cannot be used again, so the node must end the machine afterwards.
+    /// disk cannot be used again, so the node must end the sandbox afterwards.
     Fetch(archive::FetchSpec),
     /// Runs `e2fsck` on a volume that is not mounted. Answered by `Output`, by `FsckProgress` about once a second, and
     /// then by `Exited` with the exit code of `e2fsck`.
@@ -185,10 +185,10 @@ pub enum Event {
     OutOfMemory,
     /// A container's resource usage. In an answer to `Watch`, only `cpu_us` and `memory_bytes` are set.
     Usage(ContainerUsage),
-    /// How many bytes of cache the VM could give back to the node. Cache within the memory that is reserved for the
-    /// containers does not count.
+    /// How many bytes of cache the sandbox could give back to the node. Cache within the memory that is reserved for
+    /// the containers does not count.
     Reclaimable(u64),
-    /// The process of a `Start` or `Exec` request is running. The field is its PID in the VM's root namespace.
+    /// The process of a `Start` or `Exec` request is running. The field is its PID in the sandbox's root namespace.
     Spawned(u32),
     InputTaken(usize),
     Process(ProcessEntry),
@@ -229,7 +229,7 @@ pub struct MountSpec {
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerSpec {
-    /// Identifies the container in later requests. Each start in a VM gets a new ID.
+    /// Identifies the container in later requests. Each start in a sandbox gets a new ID.
     pub id: u32,
     pub root: archive::RootSpec,
     pub hostname: String,
@@ -271,13 +271,13 @@ pub struct NetworkSpec {
     /// The address of the gateway, which is also the name server.
     pub gateway: [u8; 4],
     pub gateway_mac: [u8; 6],
-    /// The MAC address of the VM's network card.
+    /// The MAC address of the sandbox's network card.
     pub mac: [u8; 6],
     pub mtu: u16,
     pub lan: Option<LanSpec>,
 }
 
-/// A second link, whose frames the node bridges to the LAN. It is a VLAN on the VM's network card.
+/// A second link, whose frames the node bridges to the LAN. It is a VLAN on the sandbox's network card.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LanSpec {
     pub vlan: u16,

@@ -171,7 +171,7 @@ impl NetworkMount {
             options.push(("vers", Some(version.into())));
         }
 
-        // The locks of NFS 3 need rpc.statd, and a way for the server to call back. They stay within the machine.
+        // The locks of NFS 3 need rpc.statd, and a way for the server to call back. They stay within the sandbox.
         if !version.starts_with('4') {
             options.push(("nolock", None));
         }

@@ -1,6 +1,6 @@
 //! The options that the init applies, with Docker's syntax and defaults.
 //!
-//! The *init* is RayOS's process 1 in the Linux VM that runs the containers.
+//! The *init* is RayOS's process 1 in the sandbox that runs the containers.
 
 use crate::NetworkMount;
 use crate::process::SIGTERM;
@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 
 /// The default of `nofile`, and the most that Linux allows (`fs.nr_open`).
 pub const OPEN_FILES_MAX: u64 = 1 << 20;
-/// The devices that a container may ask for, with their minor numbers. The Linux of its VM provides them without any
-/// hardware, as miscellaneous devices.
+/// The devices that a container may ask for, with their minor numbers. The Linux of its sandbox provides them without
+/// any hardware, as miscellaneous devices.
 pub const VIRTUAL_DEVICES: [(&str, u32); 2] = [("/dev/net/tun", 200), ("/dev/fuse", 229)];
 /// Docker's default capabilities, as `/proc/self/status` shows them.
 const CAPABILITIES_DEFAULT: u64 = 0xa804_25fb;
 const CAPABILITIES_ALL: u64 = u64::MAX;
 /// `IPC_LOCK`, `SYS_NICE` and `SYS_RESOURCE`. Adding them does not make a container privileged, because they give no
-/// access to other containers in the same VM.
+/// access to other containers in the same sandbox.
 const CAPABILITIES_HARMLESS: u64 = (1 << 14) | (1 << 23) | (1 << 24);
 const NAMESPACED_SYSCTLS: &str = "net/ fs/mqueue/ kernel/msg kernel/sem kernel/shm";
 /// The names of Linux's capabilities, in the order of their numbers, from 0.
@@ -131,8 +131,8 @@ impl LinuxOptions {
         }
     }
 
-    /// Whether the options let the container affect the rest of its VM: through extra capabilities, a sysctl that is
-    /// not namespaced, a tmpfs that allows device files, or a device or file server that Linux must trust.
+    /// Whether the options let the container affect the rest of its sandbox: through extra capabilities, a sysctl that
+    /// is not namespaced, a tmpfs that allows device files, or a device or file server that Linux must trust.
     pub fn is_privileged(&self) -> bool {
         let is_namespaced = |key: &str| NAMESPACED_SYSCTLS.split(' ').any(|it| key.starts_with(it));
         self.capabilities() & !(CAPABILITIES_DEFAULT | CAPABILITIES_HARMLESS) != 0

@@ -69,7 +69,7 @@ pub struct TransferredBytes {
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessEntry {
-    /// The PID in the VM's root namespace, not in the container's.
+    /// The PID in the sandbox's root namespace, not in the container's.
     pub pid: u32,
     pub uid: u32,
     pub cpu_ms: u64,

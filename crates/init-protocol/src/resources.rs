@@ -1,6 +1,6 @@
 //! The limits that the init sets in control groups.
 //!
-//! The *init* is RayOS's process 1 in the Linux VM that runs the containers.
+//! The *init* is RayOS's process 1 in the sandbox that runs the containers.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ pub struct CacheAllowance {
     pub reserved_bytes: u64,
     /// How much cache the containers may have beyond `reserved_bytes`. Zero means that the node is short of memory.
     pub cache_bytes: u64,
-    /// Whether the node has run out of memory and has chosen this VM to free some. When this becomes true, the init
-    /// must kill processes at once. Otherwise the node stops the whole VM.
+    /// Whether the node has run out of memory and has chosen this sandbox to free some. When this becomes true, the
+    /// init must kill processes at once. Otherwise the node stops the whole sandbox.
     pub is_oom_victim: bool,
 }

@@ -1,6 +1,6 @@
 //! Tells whether the containers sleep, so that the init can sleep too.
 //!
-//! A machine pays several exits for each timer. Closing a file starts a grace period of RCU, which keeps Linux's tick
+//! A sandbox pays several exits for each timer. Closing a file starts a grace period of RCU, which keeps Linux's tick
 //! running for a while. So this check opens no file, and all threads make it at the same times.
 
 use std::fs::File;

@@ -93,8 +93,8 @@ impl Cgroup {
     }
 
     pub fn limit(&self, resources: &ContainerResources) -> Result<()> {
-        let machine_bytes = rustix::system::sysinfo().totalram;
-        let tasks_default = resources.memory_limit_bytes.unwrap_or(machine_bytes) / BYTES_PER_TASK;
+        let sandbox_bytes = rustix::system::sysinfo().totalram;
+        let tasks_default = resources.memory_limit_bytes.unwrap_or(sandbox_bytes) / BYTES_PER_TASK;
         let tasks_max = resources.pids_limit.unwrap_or(tasks_default);
         write(&self.name, "pids.max", tasks_max.min(TASKS_MAX))?;
         write(&self.name, "memory.low", resources.memory_reservation_bytes)?;

@@ -37,7 +37,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// Enough reads to empty a terminal. Reading to the end would wait for children that outlive the process.
 const READS_AFTER_EXIT_MAX: usize = 32;
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a killed container may still write to its shares. The node would soon end the whole machine instead.
+/// How long a killed container may still write to its shares. The node would soon end the whole sandbox instead.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 const ABORT_INTERVAL: Timespec = Timespec {
     tv_sec: 0,
@@ -133,7 +133,7 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     if setup.cgroup.has_oom_kill() {
         stream.send(&Event::OutOfMemory)?;
     }
-    // Other members may keep its volumes mounted until the machine is killed, or another node takes them.
+    // Other members may keep its volumes mounted until the sandbox is killed, or another node takes them.
     if !container.is_killed.load(Ordering::Relaxed) {
         for mount in setup.spec.mounts.iter().filter(|it| !it.is_read_only) {
             MountedVolume::open(mount.slot)?.disk.sync()?;

@@ -1,4 +1,4 @@
-//! Formats, mounts and unmounts the machine's disks.
+//! Formats, mounts and unmounts the sandbox's disks.
 //!
 //! A volume is mounted once, in the init's namespace. A root disk is mounted only in those of its users.
 //! Paths are relative to the working directory, which stays in the initramfs when a thread changes its root.

@@ -38,7 +38,7 @@ pub fn extract(
     let mut has_changed_root = false;
     let mut missing_files = Vec::from_iter(missing_files);
     let mut directory_times = Vec::new();
-    // A copy runs in the container's own machine, so it keeps nobody else waiting.
+    // A copy runs in the container's own sandbox, so it keeps nobody else waiting.
     let budget = WorkBudget::new(u64::MAX);
     visit_entries(decompress(source)?, &directory, &budget, |path, entry| {
         if path == directory {

@@ -13,7 +13,7 @@ use crate::disk::{BACKUP_GROUPS, BLOCK_BYTES, Disk, GROUP_BYTES};
 use crate::spawn;
 use crate::stream::{NodeStream, PAYLOAD_BYTES_MAX};
 
-/// Some passes report nothing for a long time, so the progress is repeated to show that the machine is alive.
+/// Some passes report nothing for a long time, so the progress is repeated to show that the sandbox is alive.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 struct FsckRun {

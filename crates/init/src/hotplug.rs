@@ -1,4 +1,4 @@
-//! Binds Linux's virtio driver to the machine's PCI functions.
+//! Binds Linux's virtio driver to the sandbox's PCI functions.
 //!
 //! The function of a disk slot exists even while the slot is empty. So Linux must not bind drivers by itself, and the
 //! init binds a slot once the node has put a disk into it. The calling thread must still have the init's root directory.

@@ -26,7 +26,7 @@ use crate::rootfs::{self, make_directory, remove, set_time};
 const BUFFER_BYTES: usize = 128 << 10;
 /// How much is decompressed after the end of an archive. That is more than any padding, so gzip's checksum is verified.
 const TRAILER_BYTES_MAX: u64 = 1 << 20;
-/// The decoder keeps a whole window in memory, and half as much again while its buffer grows. The machine that unpacks
+/// The decoder keeps a whole window in memory, and half as much again while its buffer grows. The sandbox that unpacks
 /// layers has 128 MiB. `zstd` stays within 8 MiB unless it gets `--long` or `--ultra`.
 const ZSTD_WINDOW_BYTES_MAX: u64 = 32 << 20;
 
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_that_would_not_fit_into_the_machine_is_refused() {
+    fn a_window_that_would_not_fit_into_the_sandbox_is_refused() {
         // One raw block with one byte. The window descriptor has the exponent in its upper five bits (RFC 8878, 3.1.1).
         let frame = |window_log: u8| {
             let descriptor = (window_log - 10) << 3;

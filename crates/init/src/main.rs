@@ -1,4 +1,4 @@
-//! The init of a Linux container's machine: serves the requests of the node.
+//! The init of a Linux container's sandbox: serves the requests of the node.
 //!
 //! Each request has a thread, which may change its own root directory and namespaces. Linux never picks process 1 when
 //! memory runs out, so the init outlives the container.
@@ -48,9 +48,9 @@ use rustix::time::{ClockId, clock_settime};
 
 use stream::NodeStream;
 
-/// A node that shuts down waits 30 s for its machines, which must also unmount their volumes in that time.
+/// A node that shuts down waits 30 s for its sandboxes, which must also unmount their volumes in that time.
 const POWER_BUTTON_GRACE_MAX: Duration = Duration::from_secs(20);
-/// A hostile layer gets an error before the node kills the machine, which runs nothing else.
+/// A hostile layer gets an error before the node kills the sandbox, which runs nothing else.
 const UNPACK_HEAP_BYTES_MAX: u64 = 192 << 20;
 const BUSYBOX: &str = "/bin/busybox";
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -200,7 +200,7 @@ fn answer(stream: &NodeStream) -> Result<()> {
 fn watch_power_button() -> Result<()> {
     // The button is the only input device.
     File::open("/dev/input/event0")?.read_exact(&mut [0; size_of::<libc::input_event>()])?;
-    // The node ends the machine once its containers have ended, and its volumes are unmounted.
+    // The node ends the sandbox once its containers have ended, and its volumes are unmounted.
     if container::maybe_stop_all(POWER_BUTTON_GRACE_MAX) || disk::has_volumes() {
         return Ok(());
     }

@@ -30,7 +30,7 @@ const PAGE_CACHE: &[&str] = &["active_file", "inactive_file"];
 const RECLAIMABLE: &[&str] = &["active_file", "inactive_file", "slab_reclaimable"];
 /// A group grows by at most its allowance between two adjustments.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Other machines need seconds to report what they have reclaimed, so growth must be slow until then.
+/// Other sandboxes need seconds to report what they have reclaimed, so growth must be slow until then.
 const PAUSE_UNDER_PRESSURE: Duration = Duration::from_millis(500);
 
 /// The last step of the boot.

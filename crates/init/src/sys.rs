@@ -15,7 +15,7 @@ use rustix::process::{Gid, Uid};
 use rustix::stdio::stdin;
 use rustix::thread::{self, CapabilitySet, UnshareFlags};
 
-/// Through `kernel.core_pattern`, root would get all capabilities back. The others also act on the whole machine.
+/// Through `kernel.core_pattern`, root would get all capabilities back. The others also act on the whole sandbox.
 const READ_ONLY_PATHS: [&CStr; 3] = [c"/proc/sys", c"/proc/sysrq-trigger", c"/proc/irq"];
 const ALL_SIGNALS: u64 = u64::MAX;
 
@@ -43,7 +43,7 @@ fn vsock(call: AddressCall, cid: u32) -> io::Result<OwnedFd> {
         svm_zero: [0; 4],
     };
 
-    // The default of 2 s is too short for a machine that is paused or has a small share of a core.
+    // The default of 2 s is too short for a sandbox that is paused or has a small share of a core.
     const CONNECT_TIMEOUT: c_int = 6;
     let fd = socket.as_raw_fd();
     let timeval = [60_i64, 0];

@@ -38,7 +38,7 @@ pub fn report(stream: &NodeStream, id: u32) -> Result<()> {
             events.extend(cgroup.unreclaimable_bytes().map(Event::Unreclaimable));
             events.extend(cgroup.has_oom_kill().then_some(Event::OutOfMemory));
         }
-        // This also tells the node that the machine does not hang.
+        // This also tells the node that the sandbox does not hang.
         events.extend(ports.clone().map(Event::Listening));
 
         let spec = &container.setup.spec;

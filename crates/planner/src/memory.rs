@@ -4,7 +4,7 @@
 //! borrower, so a container that moves by its reservation alone can kill another one. The containers of a sandbox move
 //! together. Terms:
 //!
-//! - A replica's *need* is its share of its machine's memory, without the caches that Linux can drop.
+//! - A replica's *need* is its share of its sandbox's memory, without the caches that Linux can drop.
 //! - A node's *room* is the memory that all its Linux replicas could use together.
 //! - A service is *short* while it has fewer replicas than it wants.
 //!
@@ -72,13 +72,13 @@ impl MemoryMeter {
         let has_run = |it: &&Replica| measured.contains_key(&it.id) || before.contains_key(&it.id);
         let replicas = Vec::from_iter(state.plan.replicas_on(node).filter(has_run));
 
-        for (replica, share_bytes) in share_machines(&state.plan, replicas, measured) {
+        for (replica, share_bytes) in share_sandboxes(&state.plan, replicas, measured) {
             let mut peak = before.remove(&replica.id).unwrap_or_else(|| Peak {
                 bytes: state.replica_need(replica).unwrap_or(0),
                 expiry,
             });
 
-            // The last replica to leave a machine would count the memory of those that have left before it.
+            // The last replica to leave a sandbox would count the memory of those that have left before it.
             let bytes = share_bytes.next_multiple_of(NEED_STEP_BYTES);
             if !replica.is_leaving() && (bytes >= peak.bytes || now >= peak.expiry) {
                 peak = Peak { bytes, expiry };
@@ -102,9 +102,9 @@ impl MemoryMeter {
     }
 }
 
-/// Divides each machine's memory among its replicas, including those that are between two runs. Each gets its
+/// Divides each sandbox's memory among its replicas, including those that are between two runs. Each gets its
 /// reservation, because it counts with at least that, and an equal part of the rest.
-fn share_machines<'a>(
+fn share_sandboxes<'a>(
     plan: &'a Plan,
     mut replicas: Vec<&'a Replica>,
     measured: &SortedMap<ReplicaId, u64>,
@@ -112,8 +112,8 @@ fn share_machines<'a>(
     let reservation_of = |it: &Replica| it.needs.resources.memory_bytes;
     let mut shares = Vec::new();
     while let Some(first) = replicas.pop() {
-        let machine = ColocationGroup::with_dormant(plan, &[&first.needs]);
-        let mut members = Vec::from_iter(replicas.extract_if(.., |it| machine.contains(&it.needs)));
+        let sandbox = ColocationGroup::with_dormant(plan, &[&first.needs]);
+        let mut members = Vec::from_iter(replicas.extract_if(.., |it| sandbox.contains(&it.needs)));
         members.push(first);
 
         let used_bytes: u64 = members.iter().filter_map(|it| measured.get(&it.id)).sum();
@@ -167,7 +167,7 @@ impl ScheduleState {
     }
 
     /// If a service cannot start or move a replica because no node has enough memory available, returns how much its
-    /// machine needs.
+    /// sandbox needs.
     pub fn memory_shortage(&self, service: &str) -> Option<u64> {
         let target = &self.plan.rollouts.get(service)?.target;
         let wanted = self.desired.services.get(service)?.replicas;
@@ -179,8 +179,8 @@ impl ScheduleState {
         PlacementRequest::for_template(service, target).memory_shortage(self, &|_| true)
     }
 
-    /// Whether a replica on a drained node must not move yet, because another machine is stopping in order to move.
-    /// That machine holds no room on its next node until it has stopped.
+    /// Whether a replica on a drained node must not move yet, because another sandbox is stopping in order to move.
+    /// That sandbox holds no room on its next node until it has stopped.
     pub(crate) fn awaits_other_move(&self, replica: &Replica) -> bool {
         let is_moving = |it: &Replica| {
             self.desired.drained.contains(&it.node) && self.replica_need(it).is_some()
@@ -189,10 +189,10 @@ impl ScheduleState {
             return false;
         }
 
-        let machine = ColocationGroup::with_dormant(&self.plan, &[&replica.needs]);
+        let sandbox = ColocationGroup::with_dormant(&self.plan, &[&replica.needs]);
         let mut leaving = self.plan.replicas.iter().filter(|it| it.is_leaving());
         leaving.any(|it| {
-            let is_own = it.service == replica.service || machine.contains(&it.needs);
+            let is_own = it.service == replica.service || sandbox.contains(&it.needs);
             !is_own && is_moving(it) && self.is_short(&it.service)
         })
     }
@@ -240,22 +240,22 @@ fn next_record(state: &ScheduleState, service: &str) -> Option<MemoryRecord> {
     Some(record)
 }
 
-/// The machine in which a replica is to run.
-pub(crate) struct MachineNeed<'a> {
+/// The sandbox in which a replica is to run.
+pub(crate) struct SandboxNeed<'a> {
     state: &'a ScheduleState,
     request: PlacementRequest<'a>,
     /// Its services that are to run and have a need, each with the memory that a new replica would take.
     members: SortedMap<&'a str, u64>,
 }
 
-impl<'a> MachineNeed<'a> {
+impl<'a> SandboxNeed<'a> {
     pub(crate) fn new(state: &'a ScheduleState, request: PlacementRequest<'a>) -> Self {
         let mut requests = Vec::new();
         if request.needs.features().has_elastic_memory {
             requests.push(request);
-            let machine = ColocationGroup::with_dormant(&state.plan, &[request.needs]);
+            let sandbox = ColocationGroup::with_dormant(&state.plan, &[request.needs]);
             for (name, rollout) in &state.plan.rollouts {
-                let is_member = name != request.service && machine.contains(&rollout.target.needs);
+                let is_member = name != request.service && sandbox.contains(&rollout.target.needs);
                 if is_member && state.wanted_running(name) > 0 {
                     requests.push(PlacementRequest::for_template(name, &rollout.target));
                 }
@@ -276,8 +276,8 @@ impl<'a> MachineNeed<'a> {
         }
     }
 
-    /// Orders machines for placement: those that are down come first, and then the largest. The services of one machine
-    /// follow each other, so that no other machine takes their room in between.
+    /// Orders sandboxes for placement: those that are down come first, and then the largest. The services of one
+    /// sandbox follow each other, so that no other sandbox takes their room in between.
     pub(crate) fn order(&self) -> (Reverse<(bool, u64)>, Option<&'a str>) {
         let mut services = self.members.keys().copied();
         let first = services.clone().next();
@@ -286,7 +286,7 @@ impl<'a> MachineNeed<'a> {
         (Reverse((is_down, bytes)), first)
     }
 
-    /// The memory that the machine would add to `node`, if the `ignored` replicas moved.
+    /// The memory that the sandbox would add to `node`, if the `ignored` replicas moved.
     pub(crate) fn added_bytes(&self, node: NodeNumber, ignored: &dyn Fn(&Replica) -> bool) -> u64 {
         let mut added_bytes: u64 = 0;
         for (&service, &bytes) in &self.members {
@@ -447,7 +447,7 @@ mod tests {
         assert_eq!(measure(meter, 620, 60, 340).needs[&7], 60 * MIB);
     }
 
-    /// Adds replica 8 to the machine of replica 7, which reserves `reservation` and has no former need.
+    /// Adds replica 8 to the sandbox of replica 7, which reserves `reservation` and has no former need.
     fn state_with_two_members(reservation: u64) -> ScheduleState {
         let mut state = state();
         state.plan.rollouts.clear();
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_does_not_grow_when_its_members_end_one_after_another() {
+    fn a_sandbox_does_not_grow_when_its_members_end_one_after_another() {
         let meter = &mut MemoryMeter::default();
         let mut state = state_with_two_members(0);
         assert_eq!(needs(meter, &state, &[(7, 500), (8, 500)]), [500, 500]);

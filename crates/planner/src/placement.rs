@@ -1,7 +1,7 @@
 //! Chooses a node for a replica, and explains why others are ineligible.
 
 use super::colocation::ColocationGroup;
-use super::memory::MachineNeed;
+use super::memory::SandboxNeed;
 use super::state::{
     LinuxMemory, NodeNumber, PlacementStrategy, Replica, Requirements, Resources, Rollout,
     ScheduleState, ServiceTemplate, short_id,
@@ -86,7 +86,7 @@ pub struct CandidateNode {
 }
 
 impl CandidateNode {
-    /// What the replica's machine needs, if that alone keeps it from this node.
+    /// What the replica's sandbox needs, if that alone keeps it from this node.
     const fn needed_bytes(&self) -> Option<u64> {
         match self.rejection {
             Some(IneligibleReason::MemoryInUse { needed_bytes, .. }) => Some(needed_bytes),
@@ -251,17 +251,17 @@ impl<'a> PlacementRequest<'a> {
         nodes
     }
 
-    /// Rejects the nodes that could reserve the memory of a Linux container, but lack what its machine really needs.
+    /// Rejects the nodes that could reserve the memory of a Linux container, but lack what its sandbox really needs.
     fn check_available_memory(
         self,
         state: &ScheduleState,
         ignored: &dyn Fn(&Replica) -> bool,
         nodes: &mut [CandidateNode],
     ) {
-        let machine = MachineNeed::new(state, self);
+        let sandbox = SandboxNeed::new(state, self);
         for node in nodes.iter_mut().filter(|it| it.rejection.is_none()) {
             node.is_saturated |= node.available_bytes < self.needs.resources.memory_bytes;
-            let needed_bytes = machine.added_bytes(node.node, ignored);
+            let needed_bytes = sandbox.added_bytes(node.node, ignored);
             if needed_bytes > node.available_bytes {
                 node.rejection = Some(IneligibleReason::MemoryInUse {
                     needed_bytes,
@@ -276,14 +276,14 @@ impl<'a> PlacementRequest<'a> {
             return;
         }
         for node in nodes {
-            if node.needed_bytes().is_some() && machine.may_overfill(node.node) {
+            if node.needed_bytes().is_some() && sandbox.may_overfill(node.node) {
                 node.rejection = None;
             }
         }
     }
 
     /// If no allowed node can take the replica, but one could if it had more memory available, returns how much the
-    /// replica's machine needs.
+    /// replica's sandbox needs.
     pub fn memory_shortage(
         self,
         state: &ScheduleState,

@@ -8,7 +8,7 @@
 use super::REPLICAS_MAX;
 use super::colocation::ColocationGroup;
 use super::dependency::awaited_job;
-use super::memory::{self, MachineNeed};
+use super::memory::{self, SandboxNeed};
 use super::placement::PlacementRequest;
 use super::state::{
     DesiredState, MigrationOutcome, MigrationResult, NodeNumber, PastMigration, Plan,
@@ -26,7 +26,7 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 const HISTORY_MAX: usize = 16;
 /// If a replica must leave its node, it is replaced after this many failed migrations.
 const TRIES_MAX: u8 = 2;
-const SHARES_MACHINE: &str = "it shares a machine with a container that cannot migrate";
+const SHARES_SANDBOX: &str = "it shares a machine with a container that cannot migrate";
 
 /// Computes the next plan, or returns `None` if the current plan needs no change.
 pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
@@ -68,10 +68,10 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
 fn placement_order(state: &ScheduleState) -> Vec<String> {
     let mut services = Vec::new();
     for (name, Rollout { target, .. }) in &state.plan.rollouts {
-        let machine = MachineNeed::new(state, PlacementRequest::for_template(name, target));
+        let sandbox = SandboxNeed::new(state, PlacementRequest::for_template(name, target));
         let priority = Reverse(target.needs.priority);
         let reserved_bytes = Reverse(target.needs.resources.memory_bytes);
-        services.push(((priority, machine.order(), reserved_bytes), name));
+        services.push(((priority, sandbox.order(), reserved_bytes), name));
     }
     services.sort_indirect_by_key(|(order, _)| *order);
     services.into_iter().map(|(_, name)| name.clone()).collect()
@@ -122,7 +122,7 @@ impl Plan {
 }
 
 /// Returns the replicas that migrate as one with `replica`, including that replica. Linux containers that share volumes
-/// run in one virtual machine, even if only a stopped service connects them.
+/// run in one sandbox, even if only a stopped service connects them.
 fn migration_group<'a>(state: &'a ScheduleState, replica: &'a Replica) -> Vec<&'a Replica> {
     if !replica.needs.features().has_sandbox {
         return Vec::from([replica]);
@@ -143,12 +143,12 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
     others.retain(|it| it.id != replica.id);
     let is_blocked = |it: &&Replica| it.migration.is_some() || own_blocker(state, it).is_some();
     if others.iter().any(is_blocked) {
-        return Some(SHARES_MACHINE);
+        return Some(SHARES_SANDBOX);
     }
     None
 }
 
-/// Like `migration_blocker`, but ignores the replicas that share a virtual machine with `replica`.
+/// Like `migration_blocker`, but ignores the replicas that share a sandbox with `replica`.
 pub(crate) fn own_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
     let has_sandbox = replica.needs.features().has_sandbox;
     let report = state.reports.get(&replica.node);
@@ -198,10 +198,10 @@ pub fn restarted_by_drain(state: &ScheduleState) -> SortedMap<&str, &'static str
             && is_settled
             && let Some(why) = own_blocker(state, replica)
         {
-            // The search is costly, and one for each machine is enough.
+            // The search is costly, and one for each sandbox is enough.
             if !services.contains_key(replica.service.as_str()) {
                 let group = migration_group(state, replica);
-                services.extend(group.iter().map(|it| (it.service.as_str(), SHARES_MACHINE)));
+                services.extend(group.iter().map(|it| (it.service.as_str(), SHARES_SANDBOX)));
             }
             services.insert(replica.service.as_str(), why);
         }

@@ -3,7 +3,7 @@
 //! Nothing moves by itself, because a migration pauses its containers. `schedule rebalance` asks for the moves that
 //! [`plan_moves`] finds, and `status` suggests that command while [`is_uneven`]. Terms:
 //!
-//! - A *unit* is the replicas that should stay together: one machine, or several of one project; see `preferred_group`.
+//! - A *unit* is the replicas that should stay together: one sandbox, or several of one project; see `preferred_group`.
 //! - A node's *fill* is the part of its room that its replicas need; see `memory`.
 //! - A move's *gap* is by how much the source's fill exceeds the destination's when the unit is halfway there.
 //!

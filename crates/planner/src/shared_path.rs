@@ -15,9 +15,9 @@ use rayos_service_spec::mounts::relative_to;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FileServers(pub SortedMap<String, String>);
 
-/// A container that runs in one of a node's virtual machines.
-pub struct MachineMember<'a, M> {
-    pub machine: M,
+/// A container that runs in one of a node's sandboxes.
+pub struct SandboxMember<'a, M> {
+    pub sandbox: M,
     pub service: &'a str,
     pub spec: &'a ServiceSpec,
 }
@@ -38,15 +38,15 @@ impl FileServers {
         self.used_by(spec).any(|it| it == server)
     }
 
-    /// The machines that must shut down before that of `server` does. A machine never waits for itself.
-    pub fn client_machines<'a, M: PartialEq>(
+    /// The sandboxes that must shut down before that of `server` does. A sandbox never waits for itself.
+    pub fn client_sandboxes<'a, M: PartialEq>(
         &self,
-        server: &MachineMember<'_, M>,
-        members: &'a [MachineMember<'_, M>],
+        server: &SandboxMember<'_, M>,
+        members: &'a [SandboxMember<'_, M>],
     ) -> Vec<&'a M> {
-        let others = members.iter().filter(|it| it.machine != server.machine);
+        let others = members.iter().filter(|it| it.sandbox != server.sandbox);
         let clients = others.filter(|it| self.is_client(it.spec, server.service));
-        clients.map(|it| &it.machine).collect()
+        clients.map(|it| &it.sandbox).collect()
     }
 }
 

@@ -293,7 +293,7 @@ pub struct Replica {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PlannedMigration {
     /// The sequence number. All nodes run migrations in this order, which prevents deadlock. The replicas that share a
-    /// virtual machine migrate together, under one number.
+    /// sandbox migrate together, under one number.
     pub number: u32,
     pub to: NodeNumber,
     pub request_id: Option<u32>,

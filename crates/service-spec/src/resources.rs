@@ -97,7 +97,7 @@ impl CpuReservation {
         Duration::from_nanos((self.period.as_nanos() * self.percent).div_ceil(100))
     }
 
-    /// The reservation of a virtual machine that runs both containers.
+    /// The reservation of a sandbox that runs both containers.
     pub fn plus(self, other: Self) -> Self {
         Self {
             percent: self.percent + other.percent,

@@ -33,8 +33,8 @@ pub struct RuntimeFeatures {
     pub platform: &'static str,
     /// Whether an image has layers, which become a container's root file system. Otherwise the image is one program.
     pub has_layers: bool,
-    /// Whether a container runs in a sandbox. That is a virtual machine, which the container shares with those that have
-    /// the same volumes, and which migrates as a whole.
+    /// Whether a container runs in a sandbox, which it shares with those that have the same volumes, and which migrates
+    /// as a whole.
     pub has_sandbox: bool,
     /// Whether a program gets a signal, and time to end, when it is stopped.
     pub has_stop_signal: bool,

@@ -34,7 +34,7 @@ pub struct Security {
     pub forbids_new_privileges: bool,
     #[serde(rename = "sysctl", with = "text::list")]
     pub sysctls: Vec<Sysctl>,
-    /// Docker's `--privileged`. The privileges end at the container's virtual machine.
+    /// Docker's `--privileged`. The privileges end at the container's sandbox.
     #[serde(rename = "privileged")]
     pub has_all_privileges: bool,
     /// Paths from `VIRTUAL_DEVICES`.
@@ -60,7 +60,7 @@ impl Default for Security {
 }
 
 /// A Linux kernel parameter. Unlike in Docker, any key is allowed, because a parameter affects only the Linux kernel in
-/// the container's virtual machine, and not the node.
+/// the container's sandbox, and not the node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sysctl {
     /// A name with dots, such as `net.core.somaxconn`.

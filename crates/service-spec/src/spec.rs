@@ -44,7 +44,7 @@ impl ServiceSpec {
         remove_equal_fields(json, &defaults);
     }
 
-    /// Returns the options for a Linux container, which the init process of its VM applies.
+    /// Returns the options for a Linux container, which the init process of its sandbox applies.
     pub fn linux_options(&self) -> LinuxOptions {
         let Self {
             process,

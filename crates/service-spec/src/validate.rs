@@ -28,7 +28,7 @@ const VALUES_MAX: usize = 512;
 /// The most dependencies of a service. It bounds the time of the search for dependency cycles.
 const DEPENDENCIES_MAX: usize = 32;
 /// Limits for list options that only Linux containers have, such as `--sysctl`: the most values in one list, and the
-/// longest value. These options are sent to the container's VM in one message, which must stay small.
+/// longest value. These options are sent to the container's sandbox in one message, which must stay small.
 const LINUX_VALUES_MAX: usize = 128;
 const LINUX_VALUE_BYTES_MAX: usize = 512;
 /// Linux's `HOST_NAME_MAX`.

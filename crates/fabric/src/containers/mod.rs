@@ -364,7 +364,7 @@ impl ContainerRouter {
         Some(endpoint)
     }
 
-    /// Connects an endpoint to the card of its machine.
+    /// Connects an endpoint to the card of its sandbox.
     pub fn set_card(&mut self, endpoint: &EndpointHandle, card: [u8; 6]) {
         endpoint.borrow_mut().card = Some(card);
         self.are_routes_changed = true;

@@ -209,7 +209,7 @@ fn a_drain_does_not_stop_an_unready_container_that_fits_on_no_other_node() {
 }
 
 #[test]
-fn a_drain_packs_whole_machines_and_the_largest_first() {
+fn a_drain_packs_whole_sandboxes_and_the_largest_first() {
     for migrations in ALL_MIGRATIONS {
         let mut cluster = Cluster::new(&[600, 300, 200]);
         cluster.migrations = migrations;
@@ -358,7 +358,7 @@ fn a_small_change_writes_no_plan_but_counts_in_a_failover() {
 }
 
 #[test]
-fn spare_room_must_take_each_machine_as_a_whole() {
+fn spare_room_must_take_each_sandbox_as_a_whole() {
     let mut cluster = Cluster::new(&[400, 400, 400]);
     cluster.run("a", 1, 100);
     cluster.run("b", 1, 100);

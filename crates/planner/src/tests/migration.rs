@@ -1,4 +1,4 @@
-//! Migrations of Linux containers that share a virtual machine.
+//! Migrations of Linux containers that share a sandbox.
 
 use super::model::Model;
 use super::retained::{create, retained, settle, start};
@@ -31,7 +31,7 @@ fn drain(model: &mut Model, node: NodeNumber) {
 }
 
 #[test]
-fn a_machine_leaves_each_drained_node_in_turn_without_a_restart() {
+fn a_sandbox_leaves_each_drained_node_in_turn_without_a_restart() {
     for has_restart_policy in [true, false] {
         let mut model = cluster(1, &NAMES, has_restart_policy);
         let ids = NAMES.map(|it| retained(&model, it).id);
@@ -59,7 +59,7 @@ fn a_machine_leaves_each_drained_node_in_turn_without_a_restart() {
 }
 
 #[test]
-fn a_request_for_one_container_moves_its_whole_machine() {
+fn a_request_for_one_container_moves_its_whole_sandbox() {
     let mut model = cluster(1, &NAMES, true);
     let id = retained(&model, "worker").id;
     model.update_desired(|desired| desired.migrations.extend([(id, (3, 7))]));
@@ -69,7 +69,7 @@ fn a_request_for_one_container_moves_its_whole_machine() {
 }
 
 #[test]
-fn a_machine_is_replaced_if_one_of_its_containers_cannot_migrate() {
+fn a_sandbox_is_replaced_if_one_of_its_containers_cannot_migrate() {
     let mut model = cluster(1, &["c", "d"], true);
     drain(&mut model, 1);
     settle(&mut model);
@@ -108,7 +108,7 @@ fn a_container_that_is_stopped_right_after_it_has_moved_ends_on_its_new_node() {
     assert!(!stopped.status.is_lost());
 }
 
-/// The stream between the nodes also breaks at random, before or after the source has given the machine up.
+/// The stream between the nodes also breaks at random, before or after the source has given the sandbox up.
 #[test]
 fn a_volume_never_has_two_users_whenever_a_node_or_a_link_fails() {
     for seed in 0..400 {

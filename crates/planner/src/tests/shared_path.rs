@@ -3,7 +3,7 @@
 use super::model::Model;
 use super::retained::{create, settle, start};
 use super::runs::service;
-use crate::shared_path::{FileServers, MachineMember};
+use crate::shared_path::{FileServers, SandboxMember};
 use crate::state::ScheduleState;
 use rayos_base::prng::Prng;
 use rayos_service_spec::ServiceSpec;
@@ -97,7 +97,7 @@ fn a_service_is_a_client_from_its_request_until_its_node_has_stopped_it() {
 }
 
 #[test]
-fn a_servers_machine_shuts_down_after_the_other_machines_with_clients() {
+fn a_servers_sandbox_shuts_down_after_the_other_sandboxes_with_clients() {
     let media = mounting("/media/tv");
     let plain = ServiceSpec::default();
     let members = [
@@ -107,13 +107,13 @@ fn a_servers_machine_shuts_down_after_the_other_machines_with_clients() {
         (2, "db", &plain),
         (3, "other", &plain),
     ];
-    let members = members.map(|(machine, service, spec)| MachineMember {
-        machine,
+    let members = members.map(|(sandbox, service, spec)| SandboxMember {
+        sandbox,
         service,
         spec,
     });
 
-    let awaited = |member| servers().client_machines(member, &members);
+    let awaited = |member| servers().client_sandboxes(member, &members);
     assert_eq!(awaited(&members[0]), [&2]);
     for member in &members[1..] {
         assert!(awaited(member).is_empty());

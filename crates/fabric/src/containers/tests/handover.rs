@@ -53,7 +53,7 @@ fn boot(number: u8) -> Node {
 }
 
 impl Site {
-    /// The database shares its machine with the sidecar.
+    /// The database shares its sandbox with the sidecar.
     fn new(database: u8, application: u8, holder: u8) -> Self {
         let plan = [
             (DATABASE, database),

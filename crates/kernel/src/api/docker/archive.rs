@@ -210,8 +210,8 @@ impl RemoteCopy {
             ));
         }
 
-        // The machine that copies has no network, and would see the directory that the mount hides. The answer to `Stat`
-        // has no room for an error's text, so only the copy itself is refused.
+        // The sandbox that copies has no network, and would see the directory that the mount hides. The answer to
+        // `Stat` has no room for an error's text, so only the copy itself is refused.
         let mounts = &container.settings.spec.mounts;
         let shared = mounts.shared.iter().map(|it| &it.path);
         let mut shares = mounts

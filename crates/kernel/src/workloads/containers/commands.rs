@@ -458,7 +458,7 @@ pub(super) async fn start_container(
 }
 
 /// Waits until the container has started, or has failed to start. The time spent on compiling its program, mounting its
-/// volumes and booting its virtual machine does not count towards the command's timeout.
+/// volumes and booting its sandbox does not count towards the command's timeout.
 pub(super) async fn wait_for_start(
     cx: &mut TaskContext,
     started: Receiver<Result<(), ProgramError>>,

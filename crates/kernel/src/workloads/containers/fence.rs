@@ -38,7 +38,7 @@ impl ContainerTable {
                 process.set_fenced(is_fenced, cx);
             }
         }
-        self.machines.apply_fences(cx);
+        self.sandboxes.apply_fences(cx);
 
         self.has_frozen = false;
         for index in 0..self.all.len() {

@@ -133,8 +133,8 @@ const LOG_HEAP_DIVISOR: usize = 16;
 const RESERVE_DIVISOR: u64 = 4;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
 /// The upper bound of the reserve is raised by 1/64 of the free memory, to leave room for the *template*. That is a
-/// booted Linux virtual machine, from which the machines of Linux containers are cloned. Its Linux kernel needs a
-/// descriptor (`struct page`) for each page of its memory.
+/// booted Linux from which sandboxes are cloned. Its Linux kernel needs a descriptor (`struct page`) for each page of
+/// its memory.
 const TEMPLATE_DIVISOR: u64 = 64;
 /// A program's file may be at most 1/8 of the node's memory, because loading the program also needs memory for its
 /// compiled machine code.
@@ -203,7 +203,7 @@ pub struct Containers {
 #[derive(Default)]
 pub struct ContainerTable {
     all: Vec<Container>,
-    machines: linux::machine::SharedMachines,
+    sandboxes: linux::sandboxes::SharedSandboxes,
     /// New clients of Docker sockets, which the Docker API takes from here.
     pub(crate) socket_clients: Vec<linux::socket::SocketClient>,
     /// Whether the state of any container may differ from the state that is saved on disk.
@@ -289,7 +289,7 @@ impl Containers {
     }
 
     /// Returns the memory that compiled WebAssembly programs have reserved but not yet allocated. This memory looks
-    /// free, but must not be given to the virtual machines of Linux containers.
+    /// free, but must not be given to sandboxes.
     fn unallocated_bytes(&self) -> usize {
         let awake = self.table.all.iter().filter(|it| !it.is_asleep());
         let fixed = awake.filter(|it| it.uses_engine(true) && !it.features().has_elastic_memory);

@@ -5,7 +5,7 @@
 //!
 //! An *exec probe* runs a command in a temporary container. That container is not listed, and is removed when it ends.
 //! The *port probe* checks whether a Linux container listens on a port. It makes no attempts, because the container's
-//! virtual machine reports the listening ports by itself.
+//! sandbox reports the listening ports by itself.
 //!
 //! Invariant: a probe makes one attempt at a time, and each attempt has a result by the time it times out.
 
@@ -445,7 +445,7 @@ named_enum! {
         /// Docker's health check. While it fails, clients are sent to the service's healthy replicas instead, if there
         /// are any.
         Health => "health",
-        /// A readiness probe that opens no connection: a Linux container's virtual machine reports the listening ports.
+        /// A readiness probe that opens no connection: a Linux container's sandbox reports the listening ports.
         Port => "port",
     }
 }

@@ -1,6 +1,6 @@
 //! Shared paths: bind mounts that are the same directory in every project.
 //!
-//! An ext4 volume can be mounted by only one machine, and projects do not share machines. So each container mounts a
+//! An ext4 volume can be mounted by only one sandbox, and projects do not share sandboxes. So each container mounts a
 //! shared path through the network: from a NAS, or from a service that exports a volume with Linux's NFS server. That
 //! service has a project of its own, so its files are copied, backed up and restored like those of any project.
 

@@ -210,7 +210,7 @@ impl Subsystem for Containers {
         if self.table.has_frozen {
             self.table.apply_fences(cx);
         }
-        self.table.machines.step(cx);
+        self.table.sandboxes.step(cx);
         self.accept_redirected(cx);
         self.wake_all_on_change(cx);
 
@@ -259,14 +259,14 @@ impl Subsystem for Containers {
         }
         let own = self.table.all.iter().filter_map(|it| it.next_deadline());
         own.chain(self.volumes.next_deadline())
-            .chain(self.table.machines.next_deadline())
+            .chain(self.table.sandboxes.next_deadline())
             .chain(self.logs.next_deadline())
             .min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         self.table.all.is_empty()
-            && self.table.machines.is_empty()
+            && self.table.sandboxes.is_empty()
             && self.migration.is_none()
             && self.loader.is_idle()
             && self.volumes.is_idle()

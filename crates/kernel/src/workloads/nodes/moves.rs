@@ -225,7 +225,7 @@ fn migrations(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {
-            // The replicas of a machine share one migration.
+            // The replicas of a sandbox share one migration.
             let mut progress = ProgressByNumber::new();
             for replica in cx.with(|kernel, _| migrating_replicas(kernel)) {
                 if let Some(migration) = replica.migration
@@ -352,7 +352,7 @@ fn rebalance(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
     ))
 }
 
-/// Migrates the machines of a unit in turn, until one fails. Returns the name and the result of each replica, except
+/// Migrates the sandboxes of a unit in turn, until one fails. Returns the name and the result of each replica, except
 /// those that have stopped or gone elsewhere since the move was planned.
 async fn migrate_unit(
     cx: &mut TaskContext,
@@ -370,7 +370,7 @@ async fn migrate_unit(
         };
 
         let result = match results.last() {
-            // It shares a machine with an earlier replica.
+            // It shares a sandbox with an earlier replica.
             Some((_, last @ MigrationResult::Migrated { .. })) if node == unit.to => last.clone(),
             _ if node != unit.from => continue,
             Some((_, MigrationResult::Stayed(why) | MigrationResult::Replaced(why))) => {

@@ -19,8 +19,8 @@ use rayos_init_protocol::archive::{AbsentMount, ArchiveEvent, ArchiveOperation};
 use rayos_planner::state::DESIRED_STATE;
 use rayos_service_spec::project::{directory_volume, is_directory_volume};
 
-/// How long a copy may go without progress before it fails. A copy occupies a Linux virtual machine and the container's
-/// volumes, so neither the client nor that machine may stall it for ever.
+/// How long a copy may go without progress before it fails. A copy occupies a sandbox and the container's volumes, so
+/// neither the client nor that sandbox may stall it for ever.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) async fn serve(

@@ -148,7 +148,7 @@ pub(crate) struct RealTime {
     collect_at: Instant,
     /// When the tasks are next compared with the reservations of Linux containers.
     reconcile_at: Instant,
-    /// The virtual machines whose containers' reservations fit on no core.
+    /// The sandboxes whose containers' reservations fit on no core.
     unserved: Vec<Name>,
     counters: Counters,
 }
@@ -469,11 +469,11 @@ impl RealTime {
 
 impl Subsystem for RealTime {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
-        for machine in &self.unserved {
+        for sandbox in &self.unserved {
             visit(
                 "rt status",
                 format_args!(
-                    "no core has room for the --cpu-rt-runtime of the containers in {machine}"
+                    "no core has room for the --cpu-rt-runtime of the containers in {sandbox}"
                 ),
             );
         }

@@ -1,8 +1,8 @@
 //! Tasks for the processor time that Linux containers reserve.
 //!
-//! The node schedules a container's virtual machine as a whole. So each machine whose containers have a
-//! `--cpu-rt-runtime` gets one task, which has the machine's name. The task is soft, so that the machine may also use
-//! the idle time of its core, but it is admitted as if it were hard.
+//! The node schedules a container's sandbox as a whole. So each sandbox whose containers have a `--cpu-rt-runtime` gets
+//! one task, which has the sandbox's name. The task is soft, so that the sandbox may also use the idle time of its
+//! core, but it is admitted as if it were hard.
 
 use super::commands::TaskOptions;
 use super::{Client, Lookup, NamedTask, RealTime, cores, online_cores};
@@ -89,23 +89,23 @@ impl RealTime {
         let mut free_percent = self.offered_percent(cx).saturating_sub(served_percent);
 
         self.unserved.clear();
-        for (machine, reservation) in wanted {
-            if self.named(&machine).is_ok() {
+        for (sandbox, reservation) in wanted {
+            if self.named(&sandbox).is_ok() {
                 continue;
             }
             let is_offered = reservation.percent <= free_percent;
-            if is_offered && self.maybe_reserve(&machine, spec_of(reservation), cx) {
+            if is_offered && self.maybe_reserve(&sandbox, spec_of(reservation), cx) {
                 free_percent -= reservation.percent;
             } else {
-                self.unserved.push(machine);
+                self.unserved.push(sandbox);
             }
         }
     }
 
-    /// Creates a machine's task on the emptiest core that can guarantee it.
+    /// Creates a sandbox's task on the emptiest core that can guarantee it.
     fn maybe_reserve(
         &mut self,
-        machine: &Name,
+        sandbox: &Name,
         spec: RealTimeSpec,
         cx: &mut KernelContext,
     ) -> bool {
@@ -124,8 +124,8 @@ impl RealTime {
         };
 
         let mut options = TaskOptions::of(spec, Some(core));
-        options.client = Some(Client::Guest(machine.clone()));
+        options.client = Some(Client::Guest(sandbox.clone()));
         options.is_reservation = true;
-        self.create(machine.clone(), options, cx).is_ok()
+        self.create(sandbox.clone(), options, cx).is_ok()
     }
 }

@@ -34,7 +34,8 @@ pub enum ContainerRequest {
     LocalState,
     /// Announces a request to power off, and asks for the number of the node's current boot. Answered with `Boot`.
     Boot,
-    /// Asks how far the node has copied the machine that is leaving it. Answered with `MigrationProgress`.
+    /// Asks how far the node has copied the sandbox or virtual machine that is leaving it. Answered with
+    /// `MigrationProgress`.
     MigrationProgress,
 }
 

@@ -263,8 +263,8 @@ fn check_sharing(
         };
         let is_distributed =
             definition.has_distributed_volumes() || other.has_distributed_volumes();
-        // Linux containers that share a volume run in the same virtual machine, so they must trust each other. A
-        // container that compromises the kernel of that machine gets access to all volumes and networks of the machine.
+        // Linux containers that share a volume run in the same sandbox, so they must trust each other. A container that
+        // compromises the kernel of that sandbox gets access to all volumes and networks of the sandbox.
         let has_sandbox = |it: &ServiceDefinition| it.needs.features().has_sandbox;
         let share_kernel = is_same_node && (has_sandbox(definition) || has_sandbox(other));
         let trust_each_other =
@@ -599,7 +599,7 @@ mod tests {
     use rayos_service_spec::runtime::RuntimeKind;
 
     #[test]
-    fn a_volume_puts_no_other_project_or_tenant_into_a_machine() {
+    fn a_volume_puts_no_other_project_or_tenant_into_a_sandbox() {
         let linux = |option: &str| {
             let mut definition =
                 ServiceDefinition::parse(Binding::Cluster, "a", &["--volume=v:/v", option])

@@ -22,7 +22,7 @@ pub use self::limits::{SandboxLimits, with_overhead, worker_count};
 pub(crate) use self::migration::{IncomingSandbox, OutgoingSandbox, ReceivedSandbox};
 pub(super) use self::template::TemplateCache;
 
-use self::limits::{CacheNotifier, machine_size};
+use self::limits::{CacheNotifier, nominal_size};
 use super::guest::{Guest, GuestPhase, change_volumes, with_guests};
 use super::running::RunningVm;
 use super::settings::VmSettings;
@@ -60,7 +60,7 @@ pub struct Sandbox {
     /// has booted.
     caches: RefCell<Option<CacheNotifier>>,
     tenants: RefCell<Vec<Tenant>>,
-    /// The VMs that mount a path from this one, and so shut down first when the node does.
+    /// The sandboxes that mount a path from this one, and so shut down first when the node does.
     clients: RefCell<Vec<Name>>,
 }
 
@@ -99,7 +99,7 @@ impl Sandbox {
         // because they may still hold memory that this sandbox needs.
         cx.wait_until(|it| it.get::<Guests>().sandboxes.dropped().next().is_none())
             .await;
-        let (memory_bytes, processors) = cx.with(|cx, _| machine_size(cx));
+        let (memory_bytes, processors) = cx.with(|cx, _| nominal_size(cx));
         let settings = VmSettings {
             spec: VmSpec {
                 memory_bytes,
@@ -111,7 +111,7 @@ impl Sandbox {
             ..VmSettings::default()
         };
         let template = template::get_or_boot(cx, &settings, &runtime).await?;
-        let parts = template.clone_machine(cx).await?;
+        let parts = template.clone_vm(cx).await?;
         self.power_on(cx, &settings, parts, runtime.digest)?;
         let request = cx.with(|cx, _| HostRequest::Resume {
             seed: cx.random_bytes(),
@@ -127,7 +127,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Keeps this sandbox running during the node's shutdown until the VM `client` has ended.
+    /// Keeps this sandbox running during the node's shutdown until the sandbox `client` has ended.
     pub fn shut_down_after(&self, client: Name) {
         self.clients.borrow_mut().push(client);
     }

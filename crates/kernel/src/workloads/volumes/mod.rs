@@ -147,8 +147,8 @@ fn check_unplanned(cx: &KernelContext, key: &str) -> Result<(), &'static str> {
 }
 
 /// Returns the node that must delete the volume, or `None` if the volume does not exist. It is the node that may still
-/// have the volume mounted. If another node took the volume over to delete it, the virtual machine that has it mounted
-/// would end, and so would the other containers in that machine.
+/// have the volume mounted. If another node took the volume over to delete it, the sandbox that has it mounted would
+/// end, and so would the other containers in that sandbox.
 fn holder_of(cx: &KernelContext, name: &str) -> Result<Option<NodeNumber>, Failure> {
     let storage = &cx.get::<Storage>().volumes;
     if has_placement_map(cx) && storage.distributed.volumes.is_none() {
@@ -196,7 +196,7 @@ pub(super) async fn delete_when_unmounted(
     }
 }
 
-/// Waits until this node's Linux virtual machines have unmounted volumes whose containers have stopped.
+/// Waits until this node's sandboxes have unmounted volumes whose containers have stopped.
 ///
 /// The `DirectoryServer` keeps a project's directory mounted for a while after each request, so this also closes the
 /// directories on these volumes.

@@ -47,7 +47,7 @@ fn boot_id_line(name: &str) -> String {
 
 #[test]
 #[ignore = "it starts eight containers"]
-fn containers_share_a_machine_and_its_volumes_but_not_their_fates() -> Result<()> {
+fn containers_share_a_sandbox_and_its_volumes_but_not_their_fates() -> Result<()> {
     let mut site = RegistrySite::boot(1, 1024)?;
     site.put_secret("checks", CHECKS)?;
     site.run(&run_line("left", "-v left:/srv", "sleep 9999"))?;

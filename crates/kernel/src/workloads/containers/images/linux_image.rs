@@ -35,7 +35,7 @@ use rayos_service_spec::health::{Health, Probe};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 use serde::{Deserialize, Serialize};
 
-/// The image that holds the Linux kernel and the init for the containers' virtual machines.
+/// The image that holds the Linux kernel and the init for sandboxes.
 pub const RUNTIME_IMAGE: &str = "linux-runtime:latest";
 pub(crate) const SIGNATURE: &[u8; 8] = b"RAYOCI02";
 const VOLUMES_MAX: usize = 15;
@@ -251,9 +251,9 @@ pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
     bytes
 }
 
-/// Returns the Linux kernel and the init with which virtual machines boot. They normally come bundled with the RayOS
-/// kernel. If this node has no such bundled file, the cluster's image `RUNTIME_IMAGE` is used, and is first created if
-/// it does not exist.
+/// Returns the Linux kernel and the init with which sandboxes boot. They normally come bundled with the RayOS kernel.
+/// If this node has no such bundled file, the cluster's image `RUNTIME_IMAGE` is used, and is first created if it does
+/// not exist.
 pub(crate) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failure> {
     cx.poll_each_tick(|cx| (!bundle::is_pending(cx)).then_some(()))
         .await;

@@ -1,9 +1,9 @@
 //! Decides which images a node unpacks at the same time.
 //!
-//! Unpacking an image can take minutes, and needs a virtual machine. To keep one user from holding up the others, the
-//! work is grouped into *shares* (`UnpackShare`): a user's pulls are one share, and the user's container starts are one
-//! share for each project. A share normally has one task in the queue at a time. The tasks in the queue run in
-//! parallel, and wait for each other only if memory is short.
+//! Unpacking an image can take minutes, and needs a sandbox. To keep one user from holding up the others, the work is
+//! grouped into *shares* (`UnpackShare`): a user's pulls are one share, and the user's container starts are one share
+//! for each project. A share normally has one task in the queue at a time. The tasks in the queue run in parallel, and
+//! wait for each other only if memory is short.
 
 use crate::subsystem::TaskContext;
 use crate::workloads::containers::linux::INIT_MEMORY_BYTES;
@@ -52,8 +52,8 @@ impl UnpackQueue {
     }
 
     /// Whether the ticket's task may unpack now. The first task always may. Any other task needs enough free memory for
-    /// its own virtual machine and for those of all tasks ahead of it, because those machines may not have allocated
-    /// their memory yet.
+    /// its own sandbox and for those of all tasks ahead of it, because those sandboxes may not have allocated their
+    /// memory yet.
     fn may_run(&self, ticket: &Ticket, free_bytes: u64) -> bool {
         let ahead = self.tickets().take_while(|it| !Rc::ptr_eq(it, ticket));
         let ahead_count = ahead.count() as u64;
@@ -95,7 +95,7 @@ impl UnpackShare {
 mod tests {
     use super::*;
 
-    const TWO_MACHINES: u64 = 2 * INIT_MEMORY_BYTES as u64;
+    const TWO_SANDBOXES: u64 = 2 * INIT_MEMORY_BYTES as u64;
 
     fn pull(user: &str) -> UnpackShare {
         UnpackShare::Pull(UserId::named(user))
@@ -131,10 +131,10 @@ mod tests {
         let mut queue = UnpackQueue::default();
         let first = queue.try_join(pull("greedy"), 0).unwrap();
         assert!(queue.may_run(&first, 0));
-        assert!(queue.try_join(pull("greedy"), TWO_MACHINES).is_none());
+        assert!(queue.try_join(pull("greedy"), TWO_SANDBOXES).is_none());
         let other = queue.try_join(pull("other"), 0).unwrap();
-        assert!(!queue.may_run(&other, TWO_MACHINES - 1));
-        assert!(queue.may_run(&other, TWO_MACHINES));
+        assert!(!queue.may_run(&other, TWO_SANDBOXES - 1));
+        assert!(queue.may_run(&other, TWO_SANDBOXES));
 
         drop(first);
         let second = queue.try_join(pull("greedy"), 0).unwrap();

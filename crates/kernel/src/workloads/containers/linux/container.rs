@@ -8,7 +8,7 @@ use super::member::Member;
 use super::resources::MEMORY_BYTES_MIN;
 use super::splices::Splices;
 use super::stdio::{ExecProcess, output_of};
-use super::{LinuxProcess, MachineUsage, NO_ANSWER, next_event, rootfs};
+use super::{LinuxProcess, NO_ANSWER, SandboxUsage, next_event, rootfs};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::images::linux_image::LinuxImage;
 use crate::workloads::containers::probe::ProbeSettings;
@@ -425,9 +425,9 @@ impl LinuxProcess {
         self.watchdog.step(now, is_paused);
         self.renew_broken_watch(now, &init);
 
-        // Take the container's CPU and memory usage from the node's own measurement of the whole virtual machine,
-        // because the init is not trusted. The init's figures are used only to divide the measured totals among several
-        // containers in one machine.
+        // Take the container's CPU and memory usage from the node's own measurement of the whole sandbox, because the
+        // init is not trusted. The init's figures are used only to divide the measured totals among several containers
+        // in one sandbox.
         let usage = init.usage.get();
         let mut elapsed_ns = usage.unclaimed_ns;
         if usage.is_shared {
@@ -437,7 +437,7 @@ impl LinuxProcess {
             container.memory_bytes = usage.memory_bytes;
         }
 
-        init.usage.set(MachineUsage {
+        init.usage.set(SandboxUsage {
             unclaimed_ns: usage.unclaimed_ns - elapsed_ns,
             ..usage
         });
@@ -541,7 +541,7 @@ impl Process for LinuxContainer {
         options: StopOptions,
     ) -> Option<Exit> {
         match self.process_mut() {
-            Ok(process) if !process.member.ends_machine.get() => {
+            Ok(process) if !process.member.ends_sandbox.get() => {
                 process.stop(now, settings, options);
                 None
             }
@@ -551,7 +551,7 @@ impl Process for LinuxContainer {
 
     fn kill(&mut self) {
         if let Some(member) = self.member.upgrade() {
-            member.end_machine();
+            member.end_sandbox();
         }
     }
 
@@ -574,7 +574,7 @@ impl Process for LinuxContainer {
     fn shares_fence(&self) -> bool {
         self.member
             .upgrade()
-            .is_some_and(|it| it.is_machine_fenced())
+            .is_some_and(|it| it.is_sandbox_fenced())
     }
 
     fn postpone(&mut self, span: Duration) {

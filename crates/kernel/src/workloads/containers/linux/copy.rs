@@ -2,9 +2,9 @@
 //!
 //! The files travel as a tar archive, which the RayOS kernel never parses. The init reads or writes the files.
 //!
-//! A copy operation asks for a place in a virtual machine (a `Member`) with the same disks as its container. So the
-//! copy runs in the container's virtual machine if the container is running. A container that starts during the copy
-//! joins the copy's virtual machine.
+//! A copy operation asks for a place in a sandbox (a `Member`) with the same disks as its container. So the copy runs
+//! in the container's sandbox if the container is running. A container that starts during the copy joins the copy's
+//! sandbox.
 
 use super::member::{DiskName, Member};
 use super::rootfs::root_disk;

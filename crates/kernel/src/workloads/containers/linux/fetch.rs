@@ -1,10 +1,10 @@
 //! Lists and sends the files in a snapshot or a backup of a Linux volume.
 //!
-//! The kernel does not parse ext4. So each command boots a virtual machine of its own, whose init mounts the saved
-//! volume and reads the files. The command's task serves that machine's disk, so only the blocks that Linux asks for
-//! are read. Nothing is stored, and the machine ends with the task.
+//! The kernel does not parse ext4. So each command boots a sandbox of its own, whose init mounts the saved volume and
+//! reads the files. The command's task serves that sandbox's disk, so only the blocks that Linux asks for are read.
+//! Nothing is stored, and the sandbox ends with the task.
 //!
-//! Limits: one machine for each command. A user's share of the running commands therefore bounds the user's machines.
+//! Limits: one sandbox for each command. A user's share of the running commands therefore bounds the user's sandboxes.
 
 use super::overlay::OverlayDisk;
 use super::{INIT_LIMITS, Init, PROTOCOL_ERROR, receive};
@@ -48,7 +48,7 @@ pub(crate) struct FileFetch {
     pipe: Option<SharedPipe>,
 }
 
-enum MachineMessage {
+enum SandboxMessage {
     Disk(ServedRequest),
     Archive(ArchiveEvent),
 }
@@ -147,11 +147,11 @@ impl FileFetch {
         }
 
         loop {
-            // The control loop must deliver what the last round has produced, to the machine or to the client.
+            // The control loop must deliver what the last round has produced, to the sandbox or to the client.
             cx.with(|cx, _| cx.wake_all());
             match init.wait(cx, || self.poll(&requests, &stream)).await {
-                Ok(MachineMessage::Disk(request)) => serve_disk(cx, &mut disk, request).await?,
-                Ok(MachineMessage::Archive(event)) => {
+                Ok(SandboxMessage::Disk(request)) => serve_disk(cx, &mut disk, request).await?,
+                Ok(SandboxMessage::Archive(event)) => {
                     if self.on_event(cx, event)? {
                         return Ok(());
                     }
@@ -169,19 +169,19 @@ impl FileFetch {
         unsent.is_some_and(|it| it >= UNSENT_BYTES_MAX)
     }
 
-    /// Takes the machine's next message. Data comes before the disk, so that the client does not wait for a read-ahead.
+    /// Takes the sandbox's next message. Data comes before the disk, so that the client does not wait for a read-ahead.
     fn poll(
         &self,
         requests: &Receiver<ServedRequest>,
         stream: &VsockStream,
-    ) -> Result<Option<MachineMessage>, Failure> {
+    ) -> Result<Option<SandboxMessage>, Failure> {
         if !self.is_client_behind()
             && let Some(event) = receive(stream)?
         {
-            return Ok(Some(MachineMessage::Archive(event)));
+            return Ok(Some(SandboxMessage::Archive(event)));
         }
         let request = requests.try_recv().and_then(Result::ok);
-        Ok(request.map(MachineMessage::Disk))
+        Ok(request.map(SandboxMessage::Disk))
     }
 
     /// Returns whether the command is done.

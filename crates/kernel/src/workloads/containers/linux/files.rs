@@ -1,4 +1,4 @@
-//! Accesses the files of a Linux volume through the virtual machine's init.
+//! Accesses the files of a Linux volume through the sandbox's init.
 //!
 //! The init mounts the volume's ext4, and answers file requests.
 
@@ -24,9 +24,9 @@ pub(crate) struct VolumeFiles {
 }
 
 impl VolumeFiles {
-    /// Mounts the volume in a virtual machine, and opens a stream for file requests. A distributed (replicated) volume
-    /// is attached to one node at a time, and this call may take it away from another node. So the caller must make
-    /// sure that no other node is using the volume.
+    /// Mounts the volume in a sandbox, and opens a stream for file requests. A distributed (replicated) volume is
+    /// attached to one node at a time, and this call may take it away from another node. So the caller must make sure
+    /// that no other node is using the volume.
     pub(crate) async fn open(
         cx: &mut TaskContext,
         volume: &Name,
@@ -66,7 +66,7 @@ impl VolumeFiles {
     }
 
     async fn receive<T: DeserializeOwned>(&self, cx: &mut TaskContext) -> Result<T, Failure> {
-        // Make the kernel's control loop run, because it delivers the queued request to the virtual machine.
+        // Make the kernel's control loop run, because it delivers the queued request to the sandbox.
         cx.with(|cx, _| cx.wake_all());
         let deadline = cx.with(|cx, _| cx.now() + RESPONSE_TIMEOUT);
         // Collect the bytes outside the stream, because a response may not fit into the stream's receive buffer.

@@ -1,4 +1,4 @@
-//! Runs `e2fsck` on a disk, in a virtual machine that does nothing else.
+//! Runs `e2fsck` on a disk, in a sandbox that does nothing else.
 //!
 //! A damaged file system is untrusted input, so the RayOS kernel never parses one. The init runs `e2fsck` and forwards
 //! what it prints.
@@ -20,7 +20,7 @@ use rayos_init_protocol::{Event, HostRequest};
 use rayos_volumes::VolumeName;
 
 const FSCKS_MAX: usize = 4;
-/// The machine may use one byte of memory for this many bytes of the volume, which is 32 bytes for each inode. It takes
+/// The sandbox may use one byte of memory for this many bytes of the volume, which is 32 bytes for each inode. It takes
 /// only what `e2fsck` touches.
 const VOLUME_BYTES_PER_MEMORY_BYTE: u64 = 512;
 const IO_ERRORS: &str =
@@ -78,12 +78,12 @@ pub(super) fn check_not_repairing(cx: &KernelContext, volume: &str) -> Result<()
     Ok(())
 }
 
-/// A virtual machine for one run of `e2fsck`. Dropping it kills the machine.
-pub(crate) struct FsckMachine {
+/// A sandbox for one run of `e2fsck`. Dropping it kills the sandbox.
+pub(crate) struct FsckSandbox {
     init: Init,
 }
 
-impl FsckMachine {
+impl FsckSandbox {
     pub(crate) async fn boot(cx: &mut TaskContext, volume_bytes: u64) -> Result<Self, Failure> {
         cx.with(|cx, _| cx.machine.check_virtualization())?;
         let table_bytes = (volume_bytes / VOLUME_BYTES_PER_MEMORY_BYTE) as usize;
@@ -93,7 +93,7 @@ impl FsckMachine {
         Ok(Self { init })
     }
 
-    /// Attaches the volume `disk`, and runs `e2fsck` on it. This may take any time, as long as the machine answers.
+    /// Attaches the volume `disk`, and runs `e2fsck` on it. This may take any time, as long as the sandbox answers.
     pub(crate) async fn run(
         self,
         cx: &mut TaskContext,

@@ -1,4 +1,4 @@
-//! An image's `HEALTHCHECK`, and the watchdog of a virtual machine.
+//! An image's `HEALTHCHECK`, and the watchdog of a sandbox.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -48,8 +48,8 @@ impl ImageHealthcheck {
     }
 }
 
-/// Detects a hung virtual machine. The watchdog expires if the machine's init process sends no report about a container
-/// for `SILENCE_MAX`.
+/// Detects a hung sandbox. The watchdog expires if the sandbox's init process sends no report about a container for
+/// `SILENCE_MAX`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Watchdog {
     #[default]
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_silent_after_half_a_minute_but_a_pause_does_not_count() {
+    fn a_sandbox_is_silent_after_half_a_minute_but_a_pause_does_not_count() {
         let mut watchdog = Watchdog::default();
         for seconds in [0, 29, 40, 100, 129, 130] {
             let is_paused = seconds == 40;

@@ -17,7 +17,7 @@ const COMMAND_CHARS_MAX: usize = 256;
 struct InitQuery {
     stream: VsockStream,
     deadline: Instant,
-    /// While this exists, the virtual machine keeps running to answer the query, even if the container is paused.
+    /// While this exists, the sandbox keeps running to answer the query, even if the container is paused.
     _token: Rc<()>,
 }
 

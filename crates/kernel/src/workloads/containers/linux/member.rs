@@ -1,11 +1,10 @@
-//! The members of a virtual machine: containers, copies and mounted volumes.
+//! The members of a sandbox: containers, copies and mounted volumes.
 //!
-//! A `Member` is a request for a place in a virtual machine. It lists the disks that it needs, which are called its
-//! *claims*.
+//! A `Member` is a request for a place in a sandbox. It lists the disks that it needs, which are called its *claims*.
 //!
-//! A member is shared by its machine and its *holder*, the container or task that created it. The holder may be
-//! cancelled at any time, so the machine does all the cleanup. Once the holder drops the member, the member is
-//! *abandoned*: the machine kills the member's processes, releases its disks, and drops it too.
+//! A member is shared by its sandbox and its *holder*, the container or task that created it. The holder may be
+//! cancelled at any time, so the sandbox does all the cleanup. Once the holder drops the member, the member is
+//! *abandoned*: the sandbox kills the member's processes, releases its disks, and drops it too.
 
 use super::sharing;
 use super::trust::TrustDomain;
@@ -52,7 +51,7 @@ impl DiskName {
 pub(super) struct DiskClaim {
     pub name: DiskName,
     is_written: bool,
-    /// Where the disk is attached in the virtual machine. It is valid from `MemberPhase::Attached` on.
+    /// Where the disk is attached in the sandbox. It is valid from `MemberPhase::Attached` on.
     pub slot: Cell<usize>,
 }
 
@@ -90,16 +89,16 @@ pub(crate) struct Member {
     pub(super) disk_options: DiskOptions,
     pub(super) limits: Cell<SandboxLimits>,
     pub(super) phase: Cell<MemberPhase>,
-    /// The init (the first process) of the member's virtual machine. It is set from `MemberPhase::Attached` on.
+    /// The init of the member's sandbox. It is set from `MemberPhase::Attached` on.
     pub(super) init: OnceCell<Weak<Init>>,
     /// The stream of the `HostRequest::Start`, which carries the container's events and commands.
     pub(super) events: OnceCell<VsockStream>,
-    /// Whether the member must leave its virtual machine, because another machine needs its volumes.
+    /// Whether the member must leave its sandbox, because another sandbox needs its volumes.
     pub(super) is_evicted: Cell<bool>,
-    /// Whether the member's container must not act. Its whole virtual machine is then paused, because the init is not
-    /// trusted to pause a single container.
+    /// Whether the member's container must not act. Its whole sandbox is then paused, because the init is not trusted
+    /// to pause a single container.
     pub(super) is_fenced: Cell<bool>,
-    pub(super) ends_machine: Cell<bool>,
+    pub(super) ends_sandbox: Cell<bool>,
     pub(super) kill_deadline: Cell<Option<Instant>>,
     pub(super) failure: OnceCell<String>,
     /// Wakes the member's container, if it has one.
@@ -113,7 +112,7 @@ pub(crate) struct MountedVolume {
     member: Rc<Member>,
 }
 
-/// Mounts a volume in the virtual machine that already has it, or else in a new one. Creates the volume if necessary.
+/// Mounts a volume in the sandbox that already has it, or else in a new one. Creates the volume if necessary.
 ///
 /// A distributed (replicated) volume is attached to one node at a time, and this call may take it away from another
 /// node. So the caller must make sure that no other node is using the volume.
@@ -140,8 +139,8 @@ impl MountedVolume {
         self.member.is_evicted.get() || self.member.has_ended()
     }
 
-    /// Sends a request to the init, and returns the stream for the answer. The request fails if the virtual machine has
-    /// ended, or has given up the volume to another machine.
+    /// Sends a request to the init, and returns the stream for the answer. The request fails if the sandbox has ended,
+    /// or has given up the volume to another sandbox.
     pub(crate) fn request(&self, request: &HostRequest) -> VsockStream {
         let stream = self.vsock.connect(PORT);
         stream.write_all(&encode(request));
@@ -163,7 +162,7 @@ impl Member {
             events: OnceCell::new(),
             is_evicted: Cell::new(false),
             is_fenced: Cell::new(false),
-            ends_machine: Cell::new(false),
+            ends_sandbox: Cell::new(false),
             kill_deadline: Cell::new(None),
             failure: OnceCell::new(),
             wake_flag: WakeFlag::default(),
@@ -185,7 +184,7 @@ impl Member {
         member.container = Some(ContainerClaim {
             root,
             pod: settings.spec.placement.pod.clone(),
-            group: sharing::machine_group(cx.config.current(), settings),
+            group: sharing::sandbox_group(cx.config.current(), settings),
             trust: TrustDomain::of(settings),
             tenant,
             is_on_lan: settings.spec.network.lan.is_some(),
@@ -235,14 +234,14 @@ impl Member {
         self.uses(name) && (is_written || self.phase.get() < MemberPhase::Mounted)
     }
 
-    /// Asks for a place in a virtual machine, and waits until the member's disks are attached.
+    /// Asks for a place in a sandbox, and waits until the member's disks are attached.
     pub(super) async fn join(self: &Rc<Self>, cx: &mut TaskContext) -> Result<(), Failure> {
-        cx.with(|cx, _| cx.get_mut::<Containers>().table.machines.add(self.clone()));
+        cx.with(|cx, _| cx.get_mut::<Containers>().table.sandboxes.add(self.clone()));
         self.wait_for_phase(cx, MemberPhase::Attached).await
     }
 
     /// Waits until the member has reached `phase`, or has failed. This needs no timeout, because the steps that it
-    /// waits for, such as booting the virtual machine and attaching a disk, have their own timeouts.
+    /// waits for, such as booting the sandbox and attaching a disk, have their own timeouts.
     pub(super) async fn wait_for_phase(
         &self,
         cx: &mut TaskContext,
@@ -264,7 +263,7 @@ impl Member {
     ) -> Result<(), Failure> {
         let mut deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
         let poll = |cx: &mut KernelContext| match self.next_event() {
-            Ok(None) if self.is_machine_fenced() => {
+            Ok(None) if self.is_sandbox_fenced() => {
                 deadline = cx.now() + INIT_TIMEOUT;
                 None
             }
@@ -281,8 +280,8 @@ impl Member {
         self.failure.get().map_or(Ok(()), |why| Err(why.into()))
     }
 
-    /// Returns the init of the member's virtual machine. The caller must drop the returned `Rc` soon, because the
-    /// virtual machine cannot be freed while the `Rc` exists.
+    /// Returns the init of the member's sandbox. The caller must drop the returned `Rc` soon, because the sandbox
+    /// cannot be freed while the `Rc` exists.
     pub(super) fn init(&self) -> Result<Rc<Init>, Failure> {
         self.check()?;
         let init = self.init.get().and_then(Weak::upgrade);
@@ -305,35 +304,35 @@ impl Member {
     }
 
     /// Marks the member as ended with an error. This kills no process, so call it only if the member has no processes
-    /// or its machine is ending.
+    /// or its sandbox is ending.
     pub(super) fn fail(&self, why: &str) {
         self.failure.get_or_init(|| why.into());
         self.wake_flag.set(true);
         self.phase.set(MemberPhase::Ended);
     }
 
-    /// Requests the end of the member's whole virtual machine, with all containers in it. This stops the container for
-    /// certain, whereas the init is not trusted and might ignore or delay a request to kill the container.
-    pub(super) fn end_machine(&self) {
-        self.ends_machine.set(true);
+    /// Requests the end of the member's whole sandbox, with all containers in it. This stops the container for certain,
+    /// whereas the init is not trusted and might ignore or delay a request to kill the container.
+    pub(super) fn end_sandbox(&self) {
+        self.ends_sandbox.set(true);
     }
 
     pub(super) fn set_fenced(&self, is_fenced: bool) {
         self.is_fenced.set(is_fenced);
     }
 
-    /// Whether the member's virtual machine is paused for this member or for another.
-    pub(super) fn is_machine_fenced(&self) -> bool {
+    /// Whether the member's sandbox is paused for this member or for another.
+    pub(super) fn is_sandbox_fenced(&self) -> bool {
         let init = self.init.get().and_then(Weak::upgrade);
         init.is_some_and(|it| it.is_fenced.get())
     }
 
-    /// Whether the container or task that created the member has dropped it, so that only its machine refers to it.
+    /// Whether the container or task that created the member has dropped it, so that only its sandbox refers to it.
     pub(super) fn is_abandoned(self: &Rc<Self>) -> bool {
         Rc::strong_count(self) == 1
     }
 
-    /// Whether the virtual machine has yet to write-protect or release the member's disks.
+    /// Whether the sandbox has yet to write-protect or release the member's disks.
     pub(super) fn waits_for_disk_change(self: &Rc<Self>) -> bool {
         self.phase.get() == MemberPhase::Mounted || (self.has_ended() && self.is_abandoned())
     }

@@ -1,9 +1,9 @@
-//! Live migration of the Linux containers that share a virtual machine.
+//! Live migration of the Linux containers that share a sandbox.
 //!
 //! The destination prepares each container as for a start, but runs no process. The source's containers become
-//! placeholders as soon as the machine has left. The machine itself moves as `OutgoingSandbox` describes.
+//! placeholders as soon as the sandbox has left. The sandbox itself moves as `OutgoingSandbox` describes.
 //!
-//! Of the streams between the node and the machine's init, only those of the containers' main processes move. So `exec`
+//! Of the streams between the node and the sandbox's init, only those of the containers' main processes move. So `exec`
 //! commands end, and the destination opens the streams for reports anew.
 //!
 //! Invariants: a placeholder never runs. The source keeps the containers after any failure before the commit, and
@@ -49,7 +49,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The longest time for which a migration may keep the containers paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a destination that has accepted the machine ignores a cancellation. The source may have given the machine
+/// How long a destination that has accepted the sandbox ignores a cancellation. The source may have given the sandbox
 /// up already, and its commit is then on the way.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 const ENDED: &str = "the container has stopped";
@@ -59,26 +59,26 @@ const CHANGED: &str = "its service has changed since the container started";
 type MigrationTask = Receiver<Result<MigrationOutcome, Failure>>;
 
 /// This node's side of a migration.
-struct MachineMigration {
-    transfer: Rc<MachineTransfer>,
+struct SandboxMigration {
+    transfer: Rc<SandboxTransfer>,
     task: Option<MigrationTask>,
     cancellation: Option<String>,
     has_lost_lease: bool,
 }
 
-/// The part of a `MachineMigration` that its task shares.
-pub(super) struct MachineTransfer {
+/// The part of a `SandboxMigration` that its task shares.
+pub(super) struct SandboxTransfer {
     ticket: MigrationTicket,
-    /// At the destination, this is set once it has accepted the machine's state.
+    /// At the destination, this is set once it has accepted the sandbox's state.
     pub paused_at: Cell<Option<Instant>>,
-    /// Whether the source has given the machine up, as far as this node knows.
+    /// Whether the source has given the sandbox up, as far as this node knows.
     is_committed: Cell<bool>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct SavedMachine {
+struct SavedMembers {
     next_container: u32,
-    /// What `TrustDomain` remembers of all containers that have ever run in the machine.
+    /// What `TrustDomain` remembers of all containers that have ever run in the sandbox.
     application: Option<String>,
     is_privileged: bool,
     containers: Vec<SavedContainer>,
@@ -105,12 +105,12 @@ struct SavedContainer {
 
 /// At the destination, the placeholders must have been added and started.
 pub(in crate::workloads::containers) fn begin(ticket: MigrationTicket) -> Box<dyn Migration> {
-    let transfer = MachineTransfer {
+    let transfer = SandboxTransfer {
         ticket,
         paused_at: Cell::new(None),
         is_committed: Cell::new(false),
     };
-    Box::new(MachineMigration {
+    Box::new(SandboxMigration {
         transfer: Rc::new(transfer),
         task: None,
         cancellation: None,
@@ -127,15 +127,15 @@ impl Containers {
     }
 }
 
-impl MachineTransfer {
-    /// When the destination has accepted the machine's state. The source gets `None`.
+impl SandboxTransfer {
+    /// When the destination has accepted the sandbox's state. The source gets `None`.
     fn accepted_at(&self) -> Option<Instant> {
         self.paused_at.get().filter(|_| !self.ticket.is_source)
     }
 }
 
-/// Dropping it cancels the task. That resumes a machine that the source has kept, and ends one that has not arrived.
-impl Migration for MachineMigration {
+/// Dropping it cancels the task. That resumes a sandbox that the source has kept, and ends one that has not arrived.
+impl Migration for SandboxMigration {
     fn step(
         &mut self,
         table: &mut ContainerTable,
@@ -174,7 +174,7 @@ impl Migration for MachineMigration {
     }
 }
 
-impl MachineMigration {
+impl SandboxMigration {
     /// Returns the outcome once the migration has succeeded.
     fn advance(
         &mut self,
@@ -213,7 +213,7 @@ impl MachineMigration {
             }
         } else if !is_committed {
             let members = leaving_members(table, ticket)?;
-            let init = table.machines.leaving_init(&members)?;
+            let init = table.sandboxes.leaving_init(&members)?;
             if self.task.is_none() {
                 self.task = maybe_begin_sending(cx, transfer, init, &members)?;
             }
@@ -258,7 +258,7 @@ fn leaving_members(
 /// Starts the source's task if the destination has just connected.
 fn maybe_begin_sending(
     cx: &mut KernelContext,
-    transfer: Rc<MachineTransfer>,
+    transfer: Rc<SandboxTransfer>,
     init: Rc<Init>,
     members: &[Rc<Member>],
 ) -> Result<Option<MigrationTask>, Failure> {
@@ -282,14 +282,14 @@ fn maybe_begin_sending(
 
 async fn send(
     cx: &mut TaskContext,
-    transfer: &MachineTransfer,
+    transfer: &SandboxTransfer,
     init: &Rc<Init>,
     mut outgoing: OutgoingSandbox,
 ) -> Result<MigrationOutcome, Failure> {
     let ticket = &transfer.ticket;
     outgoing.migration.pre_copy(cx).await?;
     failpoint::pass(cx, MigrationStep::Copied).await;
-    let is_settled = |it: &KernelContext| it.get::<Containers>().table.machines.is_settled(init);
+    let is_settled = |it: &KernelContext| it.get::<Containers>().table.sandboxes.is_settled(init);
     cx.wait_until(is_settled).await;
     if !cx.with(|kernel, _| is_settled(kernel)) {
         return Err("its machine is still changing its disks".into());
@@ -306,7 +306,7 @@ async fn send(
     let connections = with_table(cx, |table, kernel| {
         // A container may have been stopped or fenced in this very tick.
         let members = leaving_members(table, ticket)?;
-        table.machines.leaving_init(&members)?;
+        table.sandboxes.leaving_init(&members)?;
         let mac = init.sandbox.mac(kernel)?;
         outgoing.migration.give_up(kernel.get_mut())?;
         transfer.is_committed.set(true);
@@ -365,8 +365,8 @@ fn save(
         });
     }
 
-    let trust = table.machines.trust_of(init).ok_or(ENDED)?;
-    let saved = SavedMachine {
+    let trust = table.sandboxes.trust_of(init).ok_or(ENDED)?;
+    let saved = SavedMembers {
         next_container: init.next_container.get(),
         application: trust.application.clone(),
         is_privileged: trust.is_privileged,
@@ -396,7 +396,7 @@ fn on_left(
     init: &Rc<Init>,
 ) {
     let node = ticket.other_node;
-    table.machines.hand_over(cx.now(), init);
+    table.sandboxes.hand_over(cx.now(), init);
     for name in &ticket.names {
         if let Ok(container) = table.find(name) {
             container.role = Role::Placeholder;
@@ -406,7 +406,7 @@ fn on_left(
     }
 }
 
-/// Fails if a placeholder at the destination has ended or is fenced. Returns whether all are ready for the machine.
+/// Fails if a placeholder at the destination has ended or is fenced. Returns whether all are ready for the sandbox.
 fn check_placeholders(table: &ContainerTable, ticket: &MigrationTicket) -> Result<bool, Failure> {
     let mut are_prepared = true;
     for name in &ticket.names {
@@ -423,7 +423,7 @@ fn check_placeholders(table: &ContainerTable, ticket: &MigrationTicket) -> Resul
 }
 
 /// What the destination has built from the source's state, and installs after the commit.
-struct ArrivingMachine {
+struct ArrivingMembers {
     trust: TrustDomain,
     containers: Vec<(LinuxProcess, SavedContainer)>,
     /// The copies of retained root disks, each with the name that it gets.
@@ -434,7 +434,7 @@ struct ArrivingMachine {
 
 async fn receive(
     cx: &mut TaskContext,
-    transfer: &MachineTransfer,
+    transfer: &SandboxTransfer,
 ) -> Result<MigrationOutcome, Failure> {
     let ticket = &transfer.ticket;
     let runtime = Box::pin(linux_image::runtime(cx)).await?;
@@ -466,8 +466,8 @@ async fn receive(
         init.is_outdated.set(received.runtime != runtime.digest);
         restore(table, kernel, ticket, &init, received, retained_roots)
     });
-    let machine = match restored {
-        Ok(machine) => machine,
+    let arriving = match restored {
+        Ok(arriving) => arriving,
         Err(failure) => {
             cx.with(|kernel, _| incoming.receiver.refuse(kernel, &failure.text));
             return Err(failure);
@@ -475,20 +475,20 @@ async fn receive(
     };
 
     transfer.paused_at.set(Some(cx.with(|it, _| it.now())));
-    let machine_name = init.sandbox.name();
-    let broken = incoming.receiver.wait_for_commit(cx, machine_name).await? as usize;
+    let sandbox_name = init.sandbox.name();
+    let broken = incoming.receiver.wait_for_commit(cx, sandbox_name).await? as usize;
     transfer.is_committed.set(true);
     failpoint::pass(cx, MigrationStep::Committed).await;
-    take_disks_over(cx, &machine).await?;
+    take_disks_over(cx, &arriving).await?;
     failpoint::pass(cx, MigrationStep::Attached).await;
 
     with_table(cx, |table, kernel| {
         check_placeholders(table, ticket)?;
-        let members = machine.containers.iter().map(|(it, _)| it.member.clone());
-        let machines = &mut table.machines;
-        machines.adopt(kernel, init.clone(), members.collect(), machine.trust)?;
+        let members = arriving.containers.iter().map(|(it, _)| it.member.clone());
+        let sandboxes = &mut table.sandboxes;
+        sandboxes.adopt(kernel, init.clone(), members.collect(), arriving.trust)?;
         incoming.resume(kernel, &init.sandbox)?;
-        for (process, saved) in machine.containers {
+        for (process, saved) in arriving.containers {
             let container = table.find(&saved.name)?;
             container.on_arrived(kernel.now(), process, &saved);
         }
@@ -519,9 +519,9 @@ fn restore(
     init: &Rc<Init>,
     received: ReceivedSandbox,
     retained_roots: Vec<Option<RootDisk>>,
-) -> Result<ArrivingMachine, Failure> {
+) -> Result<ArrivingMembers, Failure> {
     check_placeholders(table, ticket)?;
-    let saved: SavedMachine =
+    let saved: SavedMembers =
         postcard::from_bytes(&received.containers).map_err(|_| STATE_DAMAGED)?;
     let names = saved.containers.iter().map(|it| &it.name);
     if !names.eq(&ticket.names) || received.streams.len() != ticket.names.len() {
@@ -530,21 +530,21 @@ fn restore(
     init.next_container.set(saved.next_container);
 
     let first = ticket.names.first().and_then(|it| table.get(it));
-    let mut machine = ArrivingMachine {
+    let mut arriving = ArrivingMembers {
         trust: TrustDomain::of(&first.ok_or(ENDED)?.settings),
         containers: Vec::new(),
         renames: Vec::new(),
         volumes: Vec::new(),
     };
-    machine.trust.application = saved.application;
-    machine.trust.is_privileged = saved.is_privileged;
+    arriving.trust.application = saved.application;
+    arriving.trust.is_privileged = saved.is_privileged;
 
     let roots = received.roots.into_iter().zip(retained_roots);
     let containers = saved.containers.into_iter().zip(received.streams);
     for ((saved, events), (copy, retained)) in containers.zip(roots) {
         let root = match retained {
             Some(root) => {
-                machine.renames.push((copy, root.name().clone()));
+                arriving.renames.push((copy, root.name().clone()));
                 root
             }
             None => copy,
@@ -552,21 +552,21 @@ fn restore(
         let process = restore_process(table, cx, init, &saved, root, events)?;
         for claim in &process.member.disks {
             let name = claim.name.pool_name();
-            if matches!(claim.name, DiskName::Volume(_)) && !machine.volumes.contains(&name) {
-                machine.volumes.push(name);
+            if matches!(claim.name, DiskName::Volume(_)) && !arriving.volumes.contains(&name) {
+                arriving.volumes.push(name);
             }
         }
-        machine.containers.push((process, saved));
+        arriving.containers.push((process, saved));
     }
 
-    for name in &machine.volumes {
+    for name in &arriving.volumes {
         let volume = cx.get::<Storage>().volumes.find_distributed(name);
         if volume.is_none_or(|it| it.writer != ticket.other_node) {
             return Err(format!("it cannot take the volume {name} over").into());
         }
         cx.get::<Guests>().check_volume_unused(name)?;
     }
-    Ok(machine)
+    Ok(arriving)
 }
 
 fn restore_process(
@@ -613,15 +613,15 @@ fn restore_process(
 
 /// Attaches the volumes to this node, which fences the source, and makes the copies of the root disks permanent. All
 /// changes run at once, because the containers are paused.
-async fn take_disks_over(cx: &mut TaskContext, machine: &ArrivingMachine) -> Result<(), Failure> {
+async fn take_disks_over(cx: &mut TaskContext, arriving: &ArrivingMembers) -> Result<(), Failure> {
     let mut attachments = Vec::new();
-    for name in &machine.volumes {
+    for name in &arriving.volumes {
         attachments.push(cx.with(|kernel, _| {
             let volumes = &mut kernel.get_mut::<Storage>().volumes;
             volumes.change_distributed(VolumeName::truncated(name), DistributedAction::Attach)
         })?);
     }
-    for (copy, name) in &machine.renames {
+    for (copy, name) in &arriving.renames {
         let rename = VolumeChange::Rename {
             volume: copy.name().clone(),
             name: name.clone(),
@@ -629,7 +629,7 @@ async fn take_disks_over(cx: &mut TaskContext, machine: &ArrivingMachine) -> Res
         change_pool(cx, rename).await?;
     }
 
-    for (attachment, name) in attachments.into_iter().zip(&machine.volumes) {
+    for (attachment, name) in attachments.into_iter().zip(&arriving.volumes) {
         attachment.await??;
         cx.wait_until(|it| volume_client::find(it, VolumeOwner::Users, name).is_ok())
             .await;

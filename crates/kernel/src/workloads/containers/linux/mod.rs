@@ -1,4 +1,4 @@
-//! Linux containers, which run in small virtual machines.
+//! Linux containers, which run in sandboxes.
 //!
 //! RayOS has no Linux system calls, so it runs a Linux image under a real Linux kernel. A container may take over that
 //! kernel, so the node trusts nothing that comes from it: requests have timeouts, and the node enforces limits and
@@ -16,12 +16,12 @@ pub(crate) mod files;
 pub(crate) mod fsck;
 pub(super) mod health;
 mod inspect;
-pub(super) mod machine;
 pub(crate) mod member;
 pub(crate) mod migration;
 pub(crate) mod overlay;
 pub(super) mod resources;
 pub(crate) mod rootfs;
+pub(super) mod sandboxes;
 mod sharing;
 mod shutdown;
 pub(crate) mod socket;
@@ -33,7 +33,7 @@ mod unpack;
 
 use self::health::Watchdog;
 use self::member::{Member, MemberPhase};
-use self::migration::MachineTransfer;
+use self::migration::SandboxTransfer;
 use self::socket::SocketAcceptor;
 use self::stdio::{ExecProcess, FlowControl};
 use super::{ContainerSettings, Lookup};
@@ -60,7 +60,7 @@ use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOwner};
 use serde::de::DeserializeOwned;
 
-/// The memory of a virtual machine that runs no container, and only unpacks layers or serves files.
+/// The memory of a sandbox that runs no container, and only unpacks layers or serves files.
 pub(super) const INIT_MEMORY_BYTES: usize = 128 << 20;
 const INIT_LIMITS: SandboxLimits = SandboxLimits::of_init(INIT_MEMORY_BYTES);
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
@@ -75,28 +75,28 @@ const HOST_PORTS_INTERVAL: Duration = Duration::from_millis(500);
 const NO_ANSWER: &str = "its virtual machine does not answer";
 const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 
-/// The node's handle to a virtual machine and its init, the process that takes requests and starts containers.
+/// The node's handle to a sandbox and its init.
 struct Init {
     sandbox: Rc<Sandbox>,
     limits: Cell<SandboxLimits>,
-    /// Whether the virtual machine is paused because the node has lost its lease.
+    /// Whether the sandbox is paused because the node has lost its lease.
     is_fenced: Cell<bool>,
-    /// Whether the current disk change is taking a distributed volume over, and has not touched the machine yet.
+    /// Whether the current disk change is taking a distributed volume over, and has not touched the sandbox yet.
     is_taking_over: Cell<bool>,
-    /// The migration that is taking the virtual machine to another node.
-    departure: RefCell<Weak<MachineTransfer>>,
-    /// Whether the virtual machine has migrated here, and has booted another runtime than this node has.
+    /// The migration that is taking the sandbox to another node.
+    departure: RefCell<Weak<SandboxTransfer>>,
+    /// Whether the sandbox has migrated here, and has booted another runtime than this node has.
     is_outdated: Cell<bool>,
     next_container: Cell<u32>,
-    usage: Cell<MachineUsage>,
-    /// If the virtual machine unpacks an image, the time by which it must be done.
+    usage: Cell<SandboxUsage>,
+    /// If the sandbox unpacks an image, the time by which it must be done.
     unpack_deadline: Option<Instant>,
     pool_reserve_bytes: u64,
 }
 
 #[derive(Clone, Copy, Default)]
-struct MachineUsage {
-    /// Processor time that the virtual machine has used, and that is not yet added to the usage of any container.
+struct SandboxUsage {
+    /// Processor time that the sandbox has used, and that is not yet added to the usage of any container.
     unclaimed_ns: u64,
     memory_bytes: usize,
     is_shared: bool,
@@ -104,7 +104,7 @@ struct MachineUsage {
 
 /// The main process of a container, once the init has spawned it.
 struct LinuxProcess {
-    /// The container's number within its virtual machine.
+    /// The container's number within its sandbox.
     id: u32,
     member: Rc<Member>,
     /// The stream on which the init reports the container's usage and listening ports, in answer to
@@ -133,7 +133,7 @@ struct LinuxProcess {
     check_ports_at: Instant,
     faults: NetworkFaults,
     /// Counts the pending queries for the container's processes or usage: each query holds a clone of this `Rc`. While
-    /// a query is pending, the virtual machine keeps running to answer it, even if the container is paused.
+    /// a query is pending, the sandbox keeps running to answer it, even if the container is paused.
     queries: Rc<()>,
 }
 
@@ -209,7 +209,7 @@ impl Init {
         Box::pin(self.sandbox.boot(cx, runtime)).await
     }
 
-    fn departure(&self) -> Option<Rc<MachineTransfer>> {
+    fn departure(&self) -> Option<Rc<SandboxTransfer>> {
         self.departure.borrow().upgrade()
     }
 
@@ -233,8 +233,8 @@ impl Init {
         self.expect_event(cx, &stream, Event::Exited(0)).await
     }
 
-    /// Calls `poll` in every tick of the control loop until `poll` returns a value. Fails if the virtual machine ends
-    /// or does not answer in time.
+    /// Calls `poll` in every tick of the control loop until `poll` returns a value. Fails if the sandbox ends or does
+    /// not answer in time.
     async fn wait<T>(
         &self,
         cx: &mut TaskContext,
@@ -360,8 +360,8 @@ impl LinuxProcess {
     }
 
     /// Reopens the stream on which the init reports the container's usage and ports, if that stream has broken. It can
-    /// break when the init is short of memory. Without a new stream, the node would take the virtual machine for hung,
-    /// and would never mark the container as ready again.
+    /// break when the init is short of memory. Without a new stream, the node would take the sandbox for hung, and
+    /// would never mark the container as ready again.
     fn renew_broken_watch(&mut self, now: Instant, init: &Init) {
         if now >= self.watch_again_at && self.reports.is_peer_finished() {
             self.reports = init.request(&HostRequest::Watch { container: self.id });
@@ -391,7 +391,7 @@ impl LinuxProcess {
     }
 
     /// Applies the container's resource limits. The init enforces them with the container's cgroup. The node limits
-    /// only the whole virtual machine, to the sum of the limits of its containers.
+    /// only the whole sandbox, to the sum of the limits of its containers.
     fn apply_limits(&mut self, mut limits: SandboxLimits, pids_limit: Option<u64>) {
         if self.restart_reason.is_some() {
             limits.is_paused = false;

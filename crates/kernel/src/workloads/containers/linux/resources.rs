@@ -29,7 +29,7 @@ impl ContainerSettings {
         RESERVATION_BYTES_MIN.max(bytes.unwrap_or(0) as usize)
     }
 
-    /// The memory that a node sets aside for the container, including the overhead of its virtual machine.
+    /// The memory that a node sets aside for the container, including the overhead of its sandbox.
     pub(crate) fn linux_reserved_bytes(&self) -> usize {
         with_overhead(self.reservation_bytes())
     }
@@ -70,11 +70,11 @@ impl ContainerSettings {
 }
 
 impl ContainerTable {
-    /// Returns the virtual machines whose running containers reserve processor time, each with the sum of these
-    /// reservations. A container that starts or stops has none, because its budget could be too small to finish in
-    /// time on a busy node.
+    /// Returns the sandboxes whose running containers reserve processor time, each with the sum of these reservations.
+    /// A container that starts or stops has none, because its budget could be too small to finish in time on a busy
+    /// node.
     pub(crate) fn cpu_reservations(&self) -> Vec<(Name, CpuReservation)> {
-        let mut machines = Vec::<(Name, CpuReservation)>::new();
+        let mut sandboxes = Vec::<(Name, CpuReservation)>::new();
         for container in self.listed().filter(|it| it.state() == State::Running) {
             let Some(reservation) = container.settings.spec.resources.cpu_reservation() else {
                 continue;
@@ -84,16 +84,16 @@ impl ContainerTable {
             };
 
             let name = init.sandbox.name();
-            match machines.iter_mut().find(|(known, _)| known == name) {
+            match sandboxes.iter_mut().find(|(known, _)| known == name) {
                 Some((_, sum)) => *sum = sum.plus(reservation),
-                None => machines.push((name.clone(), reservation)),
+                None => sandboxes.push((name.clone(), reservation)),
             }
         }
-        machines
+        sandboxes
     }
 
-    /// Returns the memory that each scheduled Linux container needs. The containers of a virtual machine get equal
-    /// shares, because only the machine's total is measured by the node.
+    /// Returns the memory that each scheduled Linux container needs. The containers of a sandbox get equal shares,
+    /// because only the sandbox's total is measured by the node.
     pub(crate) fn memory_needs(&self, guests: &Guests) -> SortedMap<ReplicaId, u64> {
         let mut members = Vec::new();
         for container in self.listed().filter(|it| it.settings.parent.is_none()) {
@@ -106,10 +106,10 @@ impl ContainerTable {
         }
 
         let mut needs = SortedMap::new();
-        for (settings, machine) in &members {
+        for (settings, sandbox) in &members {
             if let Some(replica) = &settings.replica {
-                let count = members.iter().filter(|(_, other)| other == machine).count();
-                let bytes = guests.needed_bytes(machine.as_str()) / count;
+                let count = members.iter().filter(|(_, other)| other == sandbox).count();
+                let bytes = guests.needed_bytes(sandbox.as_str()) / count;
                 needs.insert(replica.id, bytes as u64);
             }
         }

@@ -113,9 +113,9 @@ fn copy_command(
 }
 
 impl Member {
-    /// Prepares the container's disks, and waits until they are attached to a virtual machine. This unpacks the image
-    /// and creates the root disk if necessary. Returns the descriptions of the root disk and of the volumes that the
-    /// init needs to mount them.
+    /// Prepares the container's disks, and waits until they are attached to a sandbox. This unpacks the image and
+    /// creates the root disk if necessary. Returns the descriptions of the root disk and of the volumes that the init
+    /// needs to mount them.
     pub(super) async fn attach(
         self: &Rc<Self>,
         cx: &mut TaskContext,

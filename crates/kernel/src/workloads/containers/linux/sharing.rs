@@ -1,4 +1,4 @@
-//! Which Linux containers must run in one virtual machine.
+//! Which Linux containers must run in one sandbox.
 
 use crate::workloads::containers::service::settings::ContainerSettings;
 use crate::workloads::containers::service::settings_of;
@@ -12,7 +12,7 @@ use rayos_planner::state::Binding;
 /// service joins or leaves the group.
 ///
 /// A container without a pod or a volume is a group by itself, which has the container's name.
-pub(super) fn machine_group(config: &Configuration, settings: &ContainerSettings) -> Name {
+pub(super) fn sandbox_group(config: &Configuration, settings: &ContainerSettings) -> Name {
     if settings.spec.placement.pod.is_none() && settings.spec.mounts.volumes.is_empty() {
         return settings.name.clone();
     }

@@ -1,13 +1,13 @@
-//! The order in which the machines of Linux containers shut down.
+//! The order in which sandboxes shut down.
 
 use crate::workloads::containers::ContainerTable;
 use crate::workloads::containers::shared_paths::file_servers;
 use alloc::vec::Vec;
 use rayos_config::Configuration;
-use rayos_planner::shared_path::MachineMember;
+use rayos_planner::shared_path::SandboxMember;
 
 impl ContainerTable {
-    /// Makes the machine of each shared path's server wait for the machines of its clients. No machine starts during a
+    /// Makes the sandbox of each shared path's server wait for the sandboxes of its clients. No sandbox starts during a
     /// shutdown, so one call at its beginning is enough.
     pub(crate) fn order_shutdown(&self, config: &Configuration) {
         let mut members = Vec::new();
@@ -16,8 +16,8 @@ impl ContainerTable {
             if let Some(member) = container.member()
                 && let Ok(init) = member.init()
             {
-                members.push(MachineMember {
-                    machine: init.sandbox.name().clone(),
+                members.push(SandboxMember {
+                    sandbox: init.sandbox.name().clone(),
                     service: container.settings.service().as_str(),
                     spec: &container.settings.spec,
                 });
@@ -27,7 +27,7 @@ impl ContainerTable {
 
         let servers = file_servers(config);
         for (member, sandbox) in members.iter().zip(sandboxes) {
-            for client in servers.client_machines(member, &members) {
+            for client in servers.client_sandboxes(member, &members) {
                 sandbox.shut_down_after(client.clone());
             }
         }

@@ -55,7 +55,7 @@ impl SocketAcceptor {
                     slot: Some(self.slots.clone()),
                 });
             }
-            // The init is short of memory, or the machine has migrated.
+            // The init is short of memory, or the sandbox has migrated.
             Some(_) => {
                 self.waiting = None;
                 self.retry_at = now + RETRY_INTERVAL;

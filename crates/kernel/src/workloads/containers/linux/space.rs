@@ -1,4 +1,4 @@
-//! Tells a virtual machine the size and the available space of its volumes.
+//! Tells a sandbox the size and the available space of its volumes.
 //!
 //! Volumes are thinly provisioned, so a storage pool can run out of space while the file system on one of its volumes
 //! still shows free space. Linux copes with a full file system, but not with a disk that refuses writes. So the node
@@ -16,7 +16,7 @@ use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// A virtual machine is told about a volume's free space only when that has changed by more than 1/32.
+/// A sandbox is told about a volume's free space only when that has changed by more than 1/32.
 const ROOM_CHANGE_DIVISOR: u64 = 32;
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(super) struct SpaceNotifier {
 
 impl SpaceNotifier {
     /// Tells the init if the size or the free space of a volume has changed. `volumes` yields each volume's disk slot
-    /// in the virtual machine, and its name in the storage pool.
+    /// in the sandbox, and its name in the storage pool.
     pub(super) fn step<'a>(
         &mut self,
         cx: &KernelContext,

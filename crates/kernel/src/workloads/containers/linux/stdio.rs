@@ -66,7 +66,7 @@ impl FlowControl {
         closes_input: bool,
     ) {
         // Send nothing while the stream's send buffer is full, so that the buffer cannot grow without bound. It fills
-        // only if the virtual machine is paused, or if a misbehaving init confirms input that it has not read.
+        // only if the sandbox is paused, or if a misbehaving init confirms input that it has not read.
         if !stream.has_room() {
             return;
         }

@@ -1,9 +1,9 @@
-//! Which Linux containers may share a virtual machine, and thus a kernel.
+//! Which Linux containers may share a sandbox, and thus a kernel.
 //!
-//! Containers with different `--tenant` options never share a machine.
+//! Containers with different `--tenant` options never share a sandbox.
 //!
-//! A privileged container can take over its machine, and with it the secrets, files and addresses of the other
-//! containers there. So it shares a machine only with containers of the same *application*. A container's application
+//! A privileged container can take over its sandbox, and with it the secrets, files and addresses of the other
+//! containers there. So it shares a sandbox only with containers of the same *application*. A container's application
 //! is its Compose project. Without a project, it is the container's pod, and without a pod, its service.
 //!
 //! Sharing within an application gives an attacker nothing new. A user who may change one service of a project may
@@ -18,8 +18,8 @@ use alloc::format;
 use alloc::string::String;
 use rayos_base::tenant::Tenant;
 
-/// The properties that decide whether containers may share a virtual machine. A value describes either one container,
-/// or all containers that a virtual machine has ever run.
+/// The properties that decide whether containers may share a sandbox. A value describes either one container, or all
+/// containers that a sandbox has ever run.
 #[derive(Clone)]
 pub(super) struct TrustDomain {
     tenant: Tenant,
@@ -44,8 +44,8 @@ impl TrustDomain {
         }
     }
 
-    /// Combines two domains into that of a virtual machine that runs the containers of both. Fails if those containers
-    /// must not share a kernel.
+    /// Combines two domains into that of a sandbox that runs the containers of both. Fails if those containers must not
+    /// share a kernel.
     pub(super) fn join(&self, other: &Self) -> Result<Self, &'static str> {
         if self.tenant != other.tenant {
             return Err(
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn tenants_and_privileged_strangers_share_no_machine() {
+    fn tenants_and_privileged_strangers_share_no_sandbox() {
         let plain = domain("a", "--pod p");
         for (options, is_allowed) in [
             (

@@ -1,7 +1,7 @@
 //! Unpacks the layers of a Linux image into a snapshot in the node's pool.
 //!
 //! Layers are untrusted archives, so the RayOS kernel never parses one. It streams them to the init of a temporary
-//! virtual machine. The init unpacks them onto an empty disk, within limits on time and space.
+//! sandbox. The init unpacks them onto an empty disk, within limits on time and space.
 //!
 //! Invariant: an image's snapshot exists only if all layers have matched their digests.
 

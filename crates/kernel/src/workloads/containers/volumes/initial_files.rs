@@ -38,8 +38,8 @@ impl InitialFiles {
     /// `INITIAL_BYTES_MAX`, the archive is left out and `is_incomplete` is set. So the caller need not buffer all of a
     /// large archive: any prefix longer than `INITIAL_BYTES_MAX` has the same effect.
     pub(crate) fn add(config: &mut Configuration, id: &str, spec: &ExtractSpec, archive: &[u8]) {
-        // Drop the zeros at the end of the tar archive, to save space. The init process of the container's virtual
-        // machine adds them again when it extracts the archive.
+        // Drop the zeros at the end of the tar archive, to save space. The init process of the container's sandbox adds
+        // them again when it extracts the archive.
         let length = archive
             .iter()
             .rposition(|it| *it != 0)

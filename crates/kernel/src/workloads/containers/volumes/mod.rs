@@ -1,8 +1,7 @@
 //! The volumes of containers: mounts them, does their I/O, and grows them.
 //!
 //! A container's volume is a file system on a block volume. For a Linux container, this module only creates and grows
-//! the block volume, whose ext4 is mounted in the virtual machine. For WebAssembly programs, the kernel mounts a
-//! `FileVolume`.
+//! the block volume, whose ext4 is mounted in the sandbox. For WebAssembly programs, the kernel mounts a `FileVolume`.
 //!
 //! A volume is mounted while a container or a command has a `VolumeHandle` for it. The volume's *tree* holds its
 //! directories and inodes in memory. WebAssembly programs run in time slices on worker cores, so the tree is *lent* to
@@ -240,7 +239,7 @@ impl ContainerVolumes {
         self.client.step(cx);
         if self.growth.is_due(cx.now()) {
             let wanted =
-                growth_requests(&table.all, &table.machines.volumes_without_container(), cx);
+                growth_requests(&table.all, &table.sandboxes.volumes_without_container(), cx);
             self.growth.step(cx, wanted);
         }
 

@@ -13,7 +13,7 @@ pub(crate) const VOLUME_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Makes the cached changes to a volume durable. `pool_name` is the name of the underlying block volume, such as
 /// `fs.data`. Succeeds at once if the volume is not mounted on this node.
 pub(crate) async fn sync_mounted(cx: &mut TaskContext, pool_name: &str) -> Result<(), Failure> {
-    let guest = cx.with(|cx, _| cx.get::<Containers>().table.machines.start_sync(pool_name));
+    let guest = cx.with(|cx, _| cx.get::<Containers>().table.sandboxes.start_sync(pool_name));
     if let Some(guest) = guest {
         return wait_for_sync(cx, || guest.poll()).await;
     }

@@ -256,7 +256,8 @@ impl Sandbox {
         )
     }
 
-    /// Detaches the disk in `slot`, without the cooperation of the guest's kernel. Does nothing if the VM has ended.
+    /// Detaches the disk in `slot`, without the cooperation of the guest's kernel. Does nothing if the sandbox has
+    /// ended.
     pub fn detach_disk(&self, cx: &mut KernelContext, slot: usize) {
         if let Ok(disk) = self.disk(cx, slot) {
             disk.is_detached = true;

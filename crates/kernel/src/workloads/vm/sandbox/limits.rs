@@ -45,7 +45,7 @@ pub(super) struct CacheNotifier {
 
 /// Returns the nominal memory size and the number of vCPUs, which are the same for every sandbox. A sandbox gets all of
 /// the node's memory except the kernel's heap, and one vCPU for each core that runs jobs, up to `PROCESSORS_MAX`.
-pub(super) fn machine_size(cx: &KernelContext) -> (usize, usize) {
+pub(super) fn nominal_size(cx: &KernelContext) -> (usize, usize) {
     let memory = cx.memory();
     let bytes = memory.total_bytes.saturating_sub(memory.heap_bytes) as usize;
     let processors = worker_count(cx).min(PROCESSORS_MAX);
@@ -88,18 +88,18 @@ impl SandboxLimits {
         }
     }
 
-    /// Sets in `quota` the memory that the node guarantees to the VM, and the most that the VM may use. `machine_bytes`
+    /// Sets in `quota` the memory that the node guarantees to the VM, and the most that the VM may use. `nominal_bytes`
     /// is the VM's nominal size.
     ///
     /// The VM's limit only guards against a hostile guest kernel, so it is set too high for an honest kernel to reach.
     /// It includes twice the containers' limit, because Linux may hold as many freed pages as used ones before it
-    /// returns them to the node. It also includes a fraction of `machine_bytes`, because Linux eventually writes to its
+    /// returns them to the node. It also includes a fraction of `nominal_bytes`, because Linux eventually writes to its
     /// `struct page` for every page of the VM.
-    pub(super) fn update_quota(&self, quota: &mut MemoryQuota, machine_bytes: usize) {
+    pub(super) fn update_quota(&self, quota: &mut MemoryQuota, nominal_bytes: usize) {
         quota.guaranteed_bytes = with_overhead(self.memory_reservation_bytes);
         let limit_bytes = match self.memory_limit_bytes {
             Some(bytes) => {
-                2 * with_overhead(bytes) + SLACK_BYTES + machine_bytes / OVERHEAD_DIVISOR
+                2 * with_overhead(bytes) + SLACK_BYTES + nominal_bytes / OVERHEAD_DIVISOR
             }
             None => usize::MAX,
         };

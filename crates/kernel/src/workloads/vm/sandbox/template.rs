@@ -29,8 +29,9 @@ use rayos_init_protocol::{GuestRequest, RUNTIME_SIGNATURE, VERSION, encode};
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_vmm::{LinuxLoader, SliceOutcome, VmParts};
 
-/// The Linux command line of a sandbox. It turns off features that a VM with one small container does not need, to save
-/// time and memory. It also expedites RCU grace periods, because adding a disk, a namespace or a cgroup waits for them.
+/// The Linux command line of a sandbox. It turns off features that a sandbox with one small container does not need, to
+/// save time and memory. It also expedites RCU grace periods, because adding a disk, a namespace or a cgroup waits for
+/// them.
 ///
 /// A sandbox is nominally almost as large as the node, but its real memory use must not grow with that size. Each page
 /// of the template that a sandbox writes to gets copied, so the remaining options keep writes close together. The
@@ -119,7 +120,7 @@ impl SandboxTemplate {
         })
     }
 
-    pub(super) async fn clone_machine(&self, cx: &mut TaskContext) -> Result<VmParts, Failure> {
+    pub(super) async fn clone_vm(&self, cx: &mut TaskContext) -> Result<VmParts, Failure> {
         let mut parts = with_guests(cx, |guests, cx| guests.new_parts(cx, &self.settings))?;
         let batches = self.memory.borrow().batches(false);
         for batch in batches {

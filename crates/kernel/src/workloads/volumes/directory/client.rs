@@ -1,7 +1,7 @@
 //! Operations on a file in the directory of a project.
 //!
-//! A Linux virtual machine mounts the directory's volume and answers the requests, so the responses are not trusted.
-//! Callers must check the user's rights.
+//! A sandbox mounts the directory's volume and answers the requests, so the responses are not trusted. Callers must
+//! check the user's rights.
 
 use super::forward::{self, CallError};
 use super::server::{self, DirectoryReply, DirectoryRequest, REQUEST_TIMEOUT};

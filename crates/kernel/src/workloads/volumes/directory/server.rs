@@ -1,7 +1,7 @@
 //! Serves the files in the directories of projects, one task per directory.
 //!
-//! On the directory's home, the task mounts the volume in a Linux virtual machine, and keeps it mounted for a while
-//! after the last request.
+//! On the directory's home, the task mounts the volume in a sandbox, and keeps it mounted for a while after the last
+//! request.
 //!
 //! Limits: `OPEN_DIRECTORIES_MAX`, of which one user may take only a part, and `FORWARDED_REQUESTS_MAX`; further
 //! requests wait. Each client has at most one request in a queue.
@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 
 /// How long a request may take. This is long enough for the first boot of Linux and for formatting the volume.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
-/// How many directories may be open at once. Each may need a Linux virtual machine of its own.
+/// How many directories may be open at once. Each may need a sandbox of its own.
 const OPEN_DIRECTORIES_MAX: usize = 8;
 /// How many requests of other nodes may be under way at once. Each may hold a chunk of a file.
 const FORWARDED_REQUESTS_MAX: usize = 64;

@@ -3,9 +3,9 @@
 //! To *sync* a volume is to flush its pending writes. If a distributed volume's writer is another node, the request
 //! goes over a stream to that node.
 //!
-//! Limits: one task for each volume. The tasks run concurrently, so a virtual machine that hangs does not delay the
-//! other volumes. Only a distributed volume needs a stream, and there are far fewer such volumes
-//! (`DISTSTORE_VOLUMES_MAX`) than streams that a node may open.
+//! Limits: one task for each volume. The tasks run concurrently, so a sandbox that hangs does not delay the other
+//! volumes. Only a distributed volume needs a stream, and there are far fewer such volumes (`DISTSTORE_VOLUMES_MAX`)
+//! than streams that a node may open.
 
 use super::forward::{self, CallError, is_down};
 use crate::cluster::streams::{NodeStream, StreamService};

@@ -9,7 +9,7 @@ use crate::cluster::streams::{self, NodeStream, StreamService};
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, change_distributed};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::linux::fsck::{FsckMachine, FsckTicket};
+use crate::workloads::containers::linux::fsck::{FsckSandbox, FsckTicket};
 use crate::workloads::containers::volumes::catalog::key_of_storage;
 use crate::workloads::containers::{Containers, change_local};
 use crate::workloads::schedule::Scheduler;
@@ -85,7 +85,7 @@ async fn check(
     job: &FsckJob,
 ) -> Result<FsckReport, Failure> {
     let ticket = admit(cx, job).await?;
-    let machine = boot(cx, job).await?;
+    let sandbox = boot(cx, job).await?;
 
     // The clone is charged to nobody. It is temporary, and the share of a user would rarely hold a volume twice.
     let name = ticket.clone.clone();
@@ -95,7 +95,7 @@ async fn check(
     } else {
         Some(clone_local(cx, &job.volume, &name).await?)
     };
-    Ok(run_e2fsck(cx, client, machine, &name, job.mode).await)
+    Ok(run_e2fsck(cx, client, sandbox, &name, job.mode).await)
 }
 
 async fn clone_local(
@@ -150,9 +150,9 @@ async fn repair(
     }
     release_volumes(cx, core::slice::from_ref(&job.volume)).await?;
 
-    let machine = boot(cx, job).await?;
+    let sandbox = boot(cx, job).await?;
     let snapshot = take_snapshot(cx, job).await?;
-    let mut report = run_e2fsck(cx, client, machine, volume, job.mode).await;
+    let mut report = run_e2fsck(cx, client, sandbox, volume, job.mode).await;
     let is_deleted = report.verdict == Ok(FsckVerdict::Clean)
         && delete_snapshot(cx, job, &snapshot).await.is_ok();
     if !is_deleted {
@@ -227,9 +227,9 @@ async fn admit(cx: &mut TaskContext, job: &FsckJob) -> Result<Rc<FsckTicket>, Fa
     Ok(ticket)
 }
 
-async fn boot(cx: &mut TaskContext, job: &FsckJob) -> Result<FsckMachine, Failure> {
+async fn boot(cx: &mut TaskContext, job: &FsckJob) -> Result<FsckSandbox, Failure> {
     let bytes = cx.with(|cx, _| size_bytes(cx, &job.volume, job.is_distributed))?;
-    FsckMachine::boot(cx, bytes).await
+    FsckSandbox::boot(cx, bytes).await
 }
 
 /// Takes a distributed volume over if its writer is down. A writer that is up may be using the volume.
@@ -311,7 +311,7 @@ async fn delete_snapshot(
 async fn run_e2fsck(
     cx: &mut TaskContext,
     client: &FsckStream,
-    machine: FsckMachine,
+    sandbox: FsckSandbox,
     disk: &str,
     mode: FsckMode,
 ) -> FsckReport {
@@ -321,9 +321,9 @@ async fn run_e2fsck(
         }
     };
     let mut output = OutputSummary::default();
-    let verdict = machine.run(cx, disk, mode, &mut output, &on_progress).await;
+    let verdict = sandbox.run(cx, disk, mode, &mut output, &on_progress).await;
 
-    // The dropped machine is killed in the next tick.
+    // The dropped sandbox is killed in the next tick.
     cx.with(|cx, _| cx.request_tick());
     FsckReport {
         verdict: verdict.map_err(|why| why.text),

@@ -1,19 +1,19 @@
-//! Assigns Linux containers to virtual machines, and attaches their disks.
+//! Assigns Linux containers to sandboxes, and attaches their disks.
 //!
 //! Only one Linux kernel at a time can mount an ext4 volume, and the containers of a pod share a network namespace. So
-//! containers that share a volume or a pod must run in one virtual machine, although they start and stop separately. If
-//! a new container needs volumes from two running machines, one machine is closed, and its containers restart in the
-//! other. A *closing* machine takes no new members, and has told its members to leave.
+//! containers that share a volume or a pod must run in one sandbox, although they start and stop separately. If a new
+//! container needs volumes from two running sandboxes, one sandbox is closed, and its containers restart in the other.
+//! A *closing* sandbox takes no new members, and has told its members to leave.
 //!
-//! Invariants: of the machines that are not closing, at most one claims a given volume or pod. A machine attaches a
-//! volume only when no closing machine still has it attached. A machine changes one disk at a time, in a task that no
+//! Invariants: of the sandboxes that are not closing, at most one claims a given volume or pod. A sandbox attaches a
+//! volume only when no closing sandbox still has it attached. A sandbox changes one disk at a time, in a task that no
 //! member can cancel. A fence cancels that task only while it takes a volume over.
 
 use super::fsck::check_not_repairing;
 use super::member::{ContainerClaim, DiskName, Member, MemberPhase};
 use super::space::SpaceNotifier;
 use super::trust::TrustDomain;
-use super::{INIT_LIMITS, Init, MachineUsage, PROTOCOL_ERROR, next_event};
+use super::{INIT_LIMITS, Init, PROTOCOL_ERROR, SandboxUsage, next_event};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::Lookup;
 use crate::workloads::containers::volumes::{self, DiskOptions};
@@ -35,35 +35,35 @@ use rayos_init_protocol::{Event, HostRequest};
 use rayos_vmm::devices::vsock::VsockStream;
 
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
-/// A machine gets the time at once if the node has corrected its own clock by this much since the last `SetTime`.
+/// A sandbox gets the time at once if the node has corrected its own clock by this much since the last `SetTime`.
 const CLOCK_CORRECTION_MAX: Duration = Duration::from_millis(20);
 /// How long requests for a container's files may still come to this node after the container has migrated away. The
 /// destination may need `PAUSE_TIMEOUT` to take the volumes over, and only then does the plan show the move.
 const HANDOVER_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(crate) struct SharedMachines {
-    all: Vec<SharedMachine>,
+pub(crate) struct SharedSandboxes {
+    all: Vec<SharedSandbox>,
     unplaced: Vec<Rc<Member>>,
-    /// The disks of machines that have migrated away, each with the time until which only a container may claim it. A
-    /// `MountedVolume` or a copy would take the volume from the migrated machine, or change it behind that machine's
+    /// The disks of sandboxes that have migrated away, each with the time until which only a container may claim it. A
+    /// `MountedVolume` or a copy would take the volume from the migrated sandbox, or change it behind that sandbox's
     /// caches.
     handed_over: Vec<(DiskName, Instant)>,
 }
 
-struct SharedMachine {
+struct SharedSandbox {
     init: Rc<Init>,
     members: Vec<Rc<Member>>,
     /// The attached disks. The list is shared with `task`, which updates it when it attaches or detaches a disk.
     disks: Rc<RefCell<Vec<AttachedDisk>>>,
-    /// The task that boots the machine or applies a `DiskChange`. If it fails, the machine ends.
+    /// The task that boots the sandbox or applies a `DiskChange`. If it fails, the sandbox ends.
     task: Option<Receiver<Result<(), Failure>>>,
     has_booted: bool,
-    /// Whether the machine is being emptied, because another machine needs its volumes or its pod. It takes no new
+    /// Whether the sandbox is being emptied, because another sandbox needs its volumes or its pod. It takes no new
     /// members.
     is_closing: bool,
-    /// Decides whether another container may share this machine's Linux kernel. It sums up the `--tenant` option, the
-    /// project and the privileges of all containers that have ever joined the machine. `None` until the first container
+    /// Decides whether another container may share this sandbox's Linux kernel. It sums up the `--tenant` option, the
+    /// project and the privileges of all containers that have ever joined the sandbox. `None` until the first container
     /// joins.
     trust: Option<TrustDomain>,
     space: SpaceNotifier,
@@ -71,15 +71,15 @@ struct SharedMachine {
     set_clock_at: Instant,
     /// `clock_origin_ns` at the last `SetTime`.
     sent_origin_ns: u64,
-    /// The stream of the last request to set the machine's clock. It is kept because dropping a stream discards a
+    /// The stream of the last request to set the sandbox's clock. It is kept because dropping a stream discards a
     /// request that is not delivered yet.
     clock_request: Option<VsockStream>,
     /// Counts the pending requests to flush a volume: each `GuestSync` holds a clone of this `Rc`. While a flush is
-    /// pending, the machine keeps running even if its containers are paused.
+    /// pending, the sandbox keeps running even if its containers are paused.
     syncs: Rc<()>,
 }
 
-/// A request to flush a volume's file system, which the virtual machine has yet to answer.
+/// A request to flush a volume's file system, which the sandbox has yet to answer.
 pub(crate) struct GuestSync {
     stream: VsockStream,
     _token: Rc<()>,
@@ -103,7 +103,7 @@ enum DiskChange {
     Detach(usize),
 }
 
-impl SharedMachines {
+impl SharedSandboxes {
     pub(super) fn add(&mut self, member: Rc<Member>) {
         self.unplaced.push(member);
     }
@@ -112,14 +112,14 @@ impl SharedMachines {
         self.all.is_empty() && self.unplaced.is_empty() && self.handed_over.is_empty()
     }
 
-    /// Asks the virtual machine that has the volume to flush it. Returns `None` if no machine has the volume.
+    /// Asks the sandbox that has the volume to flush it. Returns `None` if no sandbox has the volume.
     pub(crate) fn start_sync(&self, pool_name: &str) -> Option<GuestSync> {
-        self.all.iter().find_map(|machine| {
-            let disks = machine.disks.borrow();
+        self.all.iter().find_map(|sandbox| {
+            let disks = sandbox.disks.borrow();
             let slot = disks.iter().find(|it| it.pool_name == pool_name)?.slot;
             Some(GuestSync {
-                stream: machine.init.request(&HostRequest::Sync { slot }),
-                _token: machine.syncs.clone(),
+                stream: sandbox.init.request(&HostRequest::Sync { slot }),
+                _token: sandbox.syncs.clone(),
             })
         })
     }
@@ -127,12 +127,12 @@ impl SharedMachines {
     /// Returns the volumes that are mounted only for a `MountedVolume`, and not for a container.
     pub(crate) fn volumes_without_container(&self) -> Vec<(Name, DiskOptions)> {
         let mut volumes = Vec::new();
-        for machine in &self.all {
-            for member in machine.live_members().filter(|it| it.container.is_none()) {
+        for sandbox in &self.all {
+            for member in sandbox.live_members().filter(|it| it.container.is_none()) {
                 if let Some(disk) = member.disks.first()
                     && let DiskName::Volume(name) = &disk.name
                     && member.phase.get() == MemberPhase::Attached
-                    && machine
+                    && sandbox
                         .members
                         .iter()
                         .filter(|it| it.uses(&disk.name))
@@ -152,15 +152,15 @@ impl SharedMachines {
         }
         self.all
             .iter()
-            .filter_map(SharedMachine::next_deadline)
+            .filter_map(SharedSandbox::next_deadline)
             .chain(self.handed_over.iter().map(|(_, until)| *until))
             .min()
     }
 
-    /// Pauses the machines that have a fenced member, and resumes the others.
+    /// Pauses the sandboxes that have a fenced member, and resumes the others.
     pub(crate) fn apply_fences(&mut self, cx: &mut KernelContext) {
-        for machine in &mut self.all {
-            machine.apply_fence(cx);
+        for sandbox in &mut self.all {
+            sandbox.apply_fence(cx);
         }
     }
 
@@ -173,35 +173,35 @@ impl SharedMachines {
             }
         }
         let mut taken = Vec::new();
-        for machine in self.all.iter().filter(|it| it.is_closing) {
-            taken.extend(machine.disks.borrow().iter().map(|it| it.name.clone()));
+        for sandbox in self.all.iter().filter(|it| it.is_closing) {
+            taken.extend(sandbox.disks.borrow().iter().map(|it| it.name.clone()));
         }
-        self.all.retain_mut(|machine| {
-            match machine.step(cx, &taken) {
-                Ok(()) if machine.is_needed() => return true,
+        self.all.retain_mut(|sandbox| {
+            match sandbox.step(cx, &taken) {
+                Ok(()) if sandbox.is_needed() => return true,
                 Ok(()) => {}
-                Err(why) => machine.members.iter().for_each(|it| it.fail(&why.text)),
+                Err(why) => sandbox.members.iter().for_each(|it| it.fail(&why.text)),
             }
             cx.wake_all();
             false
         });
     }
 
-    fn find(&self, init: &Rc<Init>) -> Option<&SharedMachine> {
+    fn find(&self, init: &Rc<Init>) -> Option<&SharedSandbox> {
         self.all.iter().find(|it| Rc::ptr_eq(&it.init, init))
     }
 
-    /// Returns the init of the machine that is to migrate. Fails unless its containers are exactly `members`.
+    /// Returns the init of the sandbox that is to migrate. Fails unless its containers are exactly `members`.
     pub(super) fn leaving_init(&self, members: &[Rc<Member>]) -> Result<Rc<Init>, Failure> {
         let init = members.first().ok_or("it has no containers")?.init()?;
-        let machine = self.find(&init).filter(|it| !it.is_closing);
-        let machine = machine.ok_or("its machine is being replaced")?;
-        if machine.containers().any(|it| it.is_on_lan) {
+        let sandbox = self.find(&init).filter(|it| !it.is_closing);
+        let sandbox = sandbox.ok_or("its machine is being replaced")?;
+        if sandbox.containers().any(|it| it.is_on_lan) {
             return Err("a container in its machine has an address on the LAN".into());
         }
 
         let mut count = 0;
-        for own in machine.members.iter().filter(|it| it.container.is_some()) {
+        for own in sandbox.members.iter().filter(|it| it.container.is_some()) {
             if !members.iter().any(|it| Rc::ptr_eq(it, own)) {
                 return Err("another container or docker cp is using its machine".into());
             }
@@ -213,11 +213,11 @@ impl SharedMachines {
         Ok(init)
     }
 
-    /// Whether the machine has exactly the disks that its members need.
+    /// Whether the sandbox has exactly the disks that its members need.
     pub(super) fn is_settled(&self, init: &Rc<Init>) -> bool {
-        self.find(init).is_some_and(|machine| {
-            let disks = machine.disks.borrow();
-            machine.task.is_none() && disks.iter().all(|it| machine.is_used(&it.name))
+        self.find(init).is_some_and(|sandbox| {
+            let disks = sandbox.disks.borrow();
+            sandbox.task.is_none() && disks.iter().all(|it| sandbox.is_used(&it.name))
         })
     }
 
@@ -225,16 +225,16 @@ impl SharedMachines {
         self.find(init)?.trust.as_ref()
     }
 
-    /// Forgets a machine that has migrated away, without unmounting its disks.
+    /// Forgets a sandbox that has migrated away, without unmounting its disks.
     pub(super) fn hand_over(&mut self, now: Instant, init: &Rc<Init>) {
-        for machine in self.all.extract_if(.., |it| Rc::ptr_eq(&it.init, init)) {
-            for disk in machine.disks.take() {
+        for sandbox in self.all.extract_if(.., |it| Rc::ptr_eq(&it.init, init)) {
+            for disk in sandbox.disks.take() {
                 self.handed_over.push((disk.name, now + HANDOVER_TIME));
             }
         }
     }
 
-    /// Adds a machine that has migrated here, and attaches the disks of its `members` in their slots.
+    /// Adds a sandbox that has migrated here, and attaches the disks of its `members` in their slots.
     pub(super) fn adopt(
         &mut self,
         cx: &mut KernelContext,
@@ -242,9 +242,9 @@ impl SharedMachines {
         members: Vec<Rc<Member>>,
         trust: TrustDomain,
     ) -> Result<(), Failure> {
-        let mut machine = SharedMachine::new(cx, init);
+        let mut sandbox = SharedSandbox::new(cx, init);
         for claim in members.iter().flat_map(|it| &it.disks) {
-            if machine.slot_of(&claim.name).is_some() {
+            if sandbox.slot_of(&claim.name).is_some() {
                 continue;
             }
             let disk = AttachedDisk {
@@ -253,61 +253,61 @@ impl SharedMachines {
                 slot: claim.slot.get(),
                 has_writers: members.iter().any(|it| it.writes(&claim.name)),
             };
-            let sandbox = &machine.init.sandbox;
-            sandbox.reattach_disk(cx, &disk.pool_name, disk.slot)?;
-            machine.disks.borrow_mut().push(disk);
+            let init = &sandbox.init;
+            init.sandbox.reattach_disk(cx, &disk.pool_name, disk.slot)?;
+            sandbox.disks.borrow_mut().push(disk);
         }
 
         self.handed_over
-            .retain(|(name, _)| machine.slot_of(name).is_none());
-        machine.members = members;
-        machine.trust = Some(trust);
-        machine.has_booted = true;
+            .retain(|(name, _)| sandbox.slot_of(name).is_none());
+        sandbox.members = members;
+        sandbox.trust = Some(trust);
+        sandbox.has_booted = true;
         // The guest's clock has stood still during the pause.
-        machine.set_clock_at = cx.now();
-        self.all.push(machine);
+        sandbox.set_clock_at = cx.now();
+        self.all.push(sandbox);
         Ok(())
     }
 
-    /// Adds `member` to a suitable machine or to a new one, and closes the other machines that have its volumes or its
+    /// Adds `member` to a suitable sandbox or to a new one, and closes the other sandboxes that have its volumes or its
     /// pod.
     fn place(&mut self, cx: &mut KernelContext, member: &Rc<Member>) -> Result<(), &'static str> {
         if member.container.is_some() && !member.is_copy {
-            // The scheduler starts a container with these disks only once the migrated machine has ended.
+            // The scheduler starts a container with these disks only once the migrated sandbox has ended.
             self.handed_over.retain(|(name, _)| !member.uses(name));
         } else if self.handed_over.iter().any(|(name, _)| member.uses(name)) {
             return Err("the container is migrating; try again");
         }
 
         let open = || self.all.iter().enumerate().filter(|(_, it)| !it.is_closing);
-        // All machines that share a volume or a pod with the member will be merged into one. Check first that their
+        // All sandboxes that share a volume or a pod with the member will be merged into one. Check first that their
         // containers may share a kernel, so that none is stopped in vain.
         let mut trust = member.container.as_ref().map(|it| it.trust.clone());
-        for (_, machine) in open().filter(|(_, it)| it.is_tied_to(member)) {
-            machine.check_locations(member)?;
-            if machine.containers().next().is_some() {
-                trust = machine.trust_with(trust.as_ref())?;
+        for (_, sandbox) in open().filter(|(_, it)| it.is_tied_to(member)) {
+            sandbox.check_locations(member)?;
+            if sandbox.containers().next().is_some() {
+                trust = sandbox.trust_with(trust.as_ref())?;
             }
         }
         let chosen = open()
             .filter(|(_, it)| it.is_tied_to(member) || it.has_group_of(member))
             .filter(|(_, it)| it.trust_with(trust.as_ref()).is_ok())
             .max_by_key(|(_, it)| (it.containers().count(), it.is_tied_to(member)));
-        let mut machine = match chosen.map(|(index, _)| index) {
+        let mut sandbox = match chosen.map(|(index, _)| index) {
             Some(index) => self.all.swap_remove(index),
-            None => SharedMachine::boot(cx, member),
+            None => SharedSandbox::boot(cx, member),
         };
-        machine.trust = machine.trust_with(trust.as_ref())?;
-        machine.members.push(member.clone());
+        sandbox.trust = sandbox.trust_with(trust.as_ref())?;
+        sandbox.members.push(member.clone());
         for other in self.all.iter_mut().filter(|it| it.is_tied_to(member)) {
             self.unplaced.extend(other.close());
         }
-        self.all.push(machine);
+        self.all.push(sandbox);
         Ok(())
     }
 }
 
-impl SharedMachine {
+impl SharedSandbox {
     fn boot(cx: &mut KernelContext, first: &Member) -> Self {
         let owner = first
             .container
@@ -359,7 +359,7 @@ impl SharedMachine {
         self.members.iter().any(|it| it.uses(name))
     }
 
-    /// Whether this machine has one of the disks, or the pod, of `member`.
+    /// Whether this sandbox has one of the disks, or the pod, of `member`.
     fn is_tied_to(&self, member: &Member) -> bool {
         let pod = member.container.as_ref().and_then(|it| it.pod.as_ref());
         let has_pod = pod.is_some() && self.containers().any(|it| it.pod.as_ref() == pod);
@@ -367,9 +367,9 @@ impl SharedMachine {
         has_pod || names.any(|it| self.is_used(it) || self.slot_of(it).is_some())
     }
 
-    /// Whether this machine runs a container of the same group as `member`. A group is a set of services that share
+    /// Whether this sandbox runs a container of the same group as `member`. A group is a set of services that share
     /// pods or volumes, directly or indirectly. For example, A and C are in one group if each shares a volume with B,
-    /// even before B starts. Putting A and C into one machine now avoids restarting one of them when B starts.
+    /// even before B starts. Putting A and C into one sandbox now avoids restarting one of them when B starts.
     fn has_group_of(&self, member: &Member) -> bool {
         let group = member.container.as_ref().map(|it| &it.group);
         self.containers().any(|it| Some(&it.group) == group)
@@ -384,7 +384,7 @@ impl SharedMachine {
 
     /// Fails if `member` wants a volume to be distributed (replicated across nodes) while a current member uses it as a
     /// local volume, or the other way round. The conflict must be caught here, because the storage is consulted only
-    /// when a volume is first attached to the machine.
+    /// when a volume is first attached to the sandbox.
     fn check_locations(&self, member: &Member) -> Result<(), &'static str> {
         for other in &self.members {
             let differs = other.disk_options.is_distributed != member.disk_options.is_distributed;
@@ -395,8 +395,8 @@ impl SharedMachine {
         Ok(())
     }
 
-    /// Tells the machine's members to leave. Removes and returns those that still wait for their disks, which can be
-    /// placed in another machine at once.
+    /// Tells the sandbox's members to leave. Removes and returns those that still wait for their disks, which can be
+    /// placed in another sandbox at once.
     fn close(&mut self) -> Vec<Rc<Member>> {
         self.is_closing = true;
         let waiting = self
@@ -412,23 +412,23 @@ impl SharedMachine {
 
     fn has_holders(&self) -> bool {
         // A member counts until the container or task that created it drops it, even if its processes have ended. The
-        // node may still be reading data from the container's network connections, which needs the machine.
+        // node may still be reading data from the container's network connections, which needs the sandbox.
         self.members.iter().any(|it| !it.is_abandoned())
     }
 
-    /// Whether the machine must keep running: a container or task still holds the `Member` that it created, or a volume
-    /// or retained root disk is still attached and must be unmounted cleanly. Otherwise the caller ends the machine,
+    /// Whether the sandbox must keep running: a container or task still holds the `Member` that it created, or a volume
+    /// or retained root disk is still attached and must be unmounted cleanly. Otherwise the caller ends the sandbox,
     /// which is the fastest way to kill any processes that the dropped members have left running.
     fn is_needed(&self) -> bool {
         self.has_holders() || self.disks.borrow().iter().any(AttachedDisk::is_kept)
     }
 
     fn must_end(&self) -> bool {
-        self.members.iter().any(|it| it.ends_machine.get())
+        self.members.iter().any(|it| it.ends_sandbox.get())
     }
 
-    /// Pauses or resumes the machine. A machine that must end stays paused until it has ended. A boot is not paused,
-    /// because the machine has neither disks nor containers then.
+    /// Pauses or resumes the sandbox. A sandbox that must end stays paused until it has ended. A boot is not paused,
+    /// because the sandbox has neither disks nor containers then.
     fn apply_fence(&mut self, cx: &mut KernelContext) {
         let is_wanted = self.must_end() || self.members.iter().any(|it| it.is_fenced.get());
         if self.has_booted && self.init.is_fenced.get() != is_wanted {
@@ -436,7 +436,7 @@ impl SharedMachine {
             self.init.sandbox.set_fenced(cx, is_wanted);
         }
 
-        // The volume may soon belong to a member's successor. The disk change begins anew when the machine resumes.
+        // The volume may soon belong to a member's successor. The disk change begins anew when the sandbox resumes.
         if is_wanted && self.init.is_taking_over.take() {
             self.task = None;
         }
@@ -460,7 +460,7 @@ impl SharedMachine {
             .min()
     }
 
-    /// Advances the machine. `taken` lists the disks of closing machines, which cannot be attached yet.
+    /// Advances the sandbox. `taken` lists the disks of closing sandboxes, which cannot be attached yet.
     fn step(&mut self, cx: &mut KernelContext, taken: &[DiskName]) -> Result<(), Failure> {
         self.end_members(cx)?;
         if let Some(result) = self.task.as_ref().and_then(Receiver::try_recv) {
@@ -474,7 +474,7 @@ impl SharedMachine {
 
         self.apply_fence(cx);
         if self.init.is_fenced.get() {
-            // A request to set the clock may be waiting in the machine. Its time will be old when the machine resumes,
+            // A request to set the clock may be waiting in the sandbox. Its time will be old when the sandbox resumes,
             // so send another request then.
             self.set_clock_at = cx.now();
         } else if self.task.is_none() {
@@ -500,7 +500,7 @@ impl SharedMachine {
         }
         for member in self.live_members().filter(|it| it.is_abandoned()) {
             if self.init.is_fenced.get() {
-                // The init cannot confirm a kill now. The kill begins anew when the machine resumes.
+                // The init cannot confirm a kill now. The kill begins anew when the sandbox resumes.
                 member.kill_deadline.set(None);
             } else {
                 member.step_kill(cx.now())?;
@@ -513,7 +513,7 @@ impl SharedMachine {
         let is_ending = self.live_members().next().is_none();
         for disk in self.disks.borrow_mut().iter_mut() {
             if !self.is_used(&disk.name) {
-                // If the machine is about to end, do not bother to unmount a temporary root disk, whose contents are
+                // If the sandbox is about to end, do not bother to unmount a temporary root disk, whose contents are
                 // discarded anyway.
                 if is_ending && !disk.is_kept() {
                     continue;
@@ -599,7 +599,7 @@ impl SharedMachine {
         let limits = self.members.iter().map(|it| it.limits.get());
         let mut limits = limits.reduce(SandboxLimits::plus).unwrap_or(INIT_LIMITS);
         let is_syncing = Rc::strong_count(&self.syncs) > 1;
-        // Give the machine at least one core during a boot, a disk change, a sync or a kill, or these could time out.
+        // Give the sandbox at least one core during a boot, a disk change, a sync or a kill, or these could time out.
         if self.task.is_some() || is_syncing || self.members.iter().any(Member::is_abandoned) {
             limits.is_paused = false;
             limits.cpu_percent = limits.cpu_percent.map(|it| it.max(100));
@@ -624,7 +624,7 @@ impl SharedMachine {
             unclaimed_ns += init.usage.get().unclaimed_ns;
         }
         self.busy = busy;
-        init.usage.set(MachineUsage {
+        init.usage.set(SandboxUsage {
             unclaimed_ns,
             memory_bytes,
             is_shared,
@@ -667,7 +667,7 @@ impl GuestSync {
 }
 
 impl AttachedDisk {
-    /// Whether the disk's contents outlast the machine, so that it must be unmounted cleanly.
+    /// Whether the disk's contents outlast the sandbox, so that it must be unmounted cleanly.
     fn is_kept(&self) -> bool {
         self.is_volume() || RootDisk::is_retained(&self.pool_name)
     }
@@ -695,7 +695,7 @@ impl DiskChange {
                 };
 
                 // Attaching the disk has failed. Pass the error to the member only if the member still waits for its
-                // disks. It may have been moved to another machine and started there meanwhile.
+                // disks. It may have been moved to another sandbox and started there meanwhile.
                 if let Some(member) = member.upgrade().filter(|it| it.init.get().is_none()) {
                     member.fail(&match &name {
                         DiskName::Volume(volume) => format!("volume {volume}: {}", why.text),
