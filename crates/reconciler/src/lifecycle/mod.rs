@@ -105,13 +105,16 @@ pub struct AwaitedService {
 ///
 /// A workload can also wait before its start begins. These are all stages, with the functions that decide:
 ///
-/// | stage | waits for | decided by |
-/// |---|---|---|
-/// | not in the plan | a node with room, or a job | `RolloutProgress` in the planner |
-/// | not on the node | the lease, a migration, the image, or its name | `create`, here and in the kernel's `schedule` |
-/// | `Pending` | the lease, a predecessor, a power-off, or an `AwaitedService` | the reconciler's `start` |
-/// | `Starting` | one of these | the kernel's `update_wait`, then the runtime's `poll_start` |
-/// | `Restarting` | the end of its delay | `on_exit` |
+/// | stage | waits for | decided by | `schedule show` gives |
+/// |---|---|---|---|
+/// | not in the plan | a node with room, or a job | the planner's `grow` | the text of `RolloutProgress` |
+/// | not on the node | the lease, a migration, the image, or its name | the reconciler's `create`, then the kernel's | the state |
+/// | `Pending` | the lease, a predecessor, a power-off, or an `AwaitedService` | the reconciler's `start` | the awaited service |
+/// | `Starting` | one of these | the kernel's `update_wait`, then the runtime's `poll_start` | the image or the secret |
+/// | `Restarting` | the end of its delay | `on_exit` | the last exit |
+///
+/// The last three texts come from `Lifecycle::reason`. The kernel's `replica_status` puts them into the node's report,
+/// and its `replica_state` shows them. The other waits have no text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wait {
     /// The image with this name has not reached the node.
@@ -600,7 +603,7 @@ impl Lifecycle {
         self.freeze.is_some()
     }
 
-    /// Why the workload waits, or else how it last ended. The text is empty if there is nothing to say.
+    /// The service, image or secret that the workload waits for, or else how it last ended. The text may be empty.
     pub fn reason(&self) -> Cow<'_, str> {
         match &self.phase {
             Phase::Pending(Some(awaited)) => format!("waiting for {}", awaited.service).into(),

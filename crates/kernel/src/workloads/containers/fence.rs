@@ -1,10 +1,21 @@
 //! Freezes the containers that must not run twice while the node has no lease.
 //!
-//! These are the exclusive replicas (`NodeLeases::action_for` in `crates/planner`) and the containers of Docker clients
-//! that would fail over (`RetainedReplica::action`). All others keep running.
+//! When the lease ends, the reconciler (`crates/reconciler`) chooses an action for each container:
 //!
-//! The reconciler fences a container, and later either lifts the fence or kills the container. A fence freezes the
-//! container, its `exec` commands, and the other containers in its sandbox.
+//! | container | without the lease | decided by |
+//! |---|---|---|
+//! | bound to this node | runs on | its binding, which needs no lease |
+//! | exclusive replica | fenced | `NodeLeases::action_for` in the planner |
+//! | other replica | runs on | the same |
+//! | of a Docker client, with a restart policy, in a cluster of several nodes | fenced | `RetainedReplica::action` |
+//! | other of a Docker client | runs on | the same |
+//! | any of the cluster's that is retiring | killed | the reconciler's `retire_with` |
+//!
+//! A replica is exclusive if it has `--exclusive`, an ext4 or distributed volume, a pod or an address on the LAN, or if it
+//! is a job. A fence freezes the container, its `exec` commands, and the other containers in its sandbox.
+//!
+//! With a new lease, the reconciler lifts the fence if the plan still has the container on this node. Otherwise it kills
+//! the container, which ends its whole sandbox.
 //!
 //! A freeze is not reported to the cluster: a report arrives only when the freeze is about to end, and would take the
 //! container out of service just then.

@@ -4,9 +4,14 @@
 //! for one execution of that, and `Migration` for moving a process to another node. The runtimes are `wasm`, `linux`
 //! and `vm`. Each keeps its state in types that are private to its module.
 //!
-//! A new runtime is one more module beside them, and one more `RuntimeKind` with its features. It must also be added
-//! wherever a runtime is chosen: in `Load::run` of `loader.rs`, and in the files that `CHOOSERS` lists in
-//! `xtask/lint/src/runtimes.rs`. Most of these fall back to WebAssembly, so the compiler does not point them out.
+//! A new runtime needs:
+//!
+//! 1. A module beside these, which `RUNTIMES` in `xtask/lint/src/runtimes.rs` names.
+//! 2. A `RuntimeKind` with its features, in `crates/service-spec`.
+//! 3. A way to get its `Program`: from a file in `Load::run` of `loader.rs`, or without one, as `vm::program_of` does.
+//! 4. A case in the other files that `CHOOSERS` lists in that lint. Most of them fall back to WebAssembly, so the
+//!    compiler does not point them out.
+//! 5. If it has state for the whole node, a field in `Containers`, and a call in the `step` of `subsystem.rs`.
 
 use super::container::Container;
 use super::probe::ProbeSettings;
