@@ -186,8 +186,12 @@ fn setting_of(option: &str) -> &str {
         "rw" => "ro",
         "soft" | "softerr" => "hard",
         "async" => "sync",
-        "tcp" | "udp" => "proto",
-        "nfsvers" => "vers",
+        "tcp" | "udp" | "rdma" => "proto",
+        "nfsvers" | "v3" | "v4" | "v4.0" | "v4.1" | "v4.2" => "vers",
+        "ip" => "addr",
+        "user" => "username",
+        "pass" => "password",
+        "dom" | "workgroup" => "domain",
         name => name,
     }
 }
@@ -245,6 +249,14 @@ mod tests {
             new.inherit_options(&old);
             assert_eq!(new.options, merged);
         }
+    }
+
+    #[test]
+    fn an_option_holds_no_longer_once_its_alias_follows() {
+        let old = mount("cifs", "//nas/a", "addr=10.0.0.2,ip=10.0.0.3");
+        let mut new = mount("cifs", "//nas/a", "addr=10.0.0.2");
+        new.inherit_options(&old);
+        assert_eq!(new.host(), Some("10.0.0.2"));
     }
 
     #[test]
