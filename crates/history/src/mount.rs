@@ -86,9 +86,14 @@ impl IndexLoader {
     fn on_error(&mut self, error: ChunkIoError) -> Result<(), ChunkIoError> {
         if !self.is_careful() {
             self.careful_until = self.block + SEGMENT_BLOCKS;
-        } else if error.fault == ChunkFault::LostMap {
-            // The next blocks would fail too, possibly to the end of both tables, and no write could replace them.
-            return Err(error);
+        } else if let ChunkFault::LostMap { end_block } = error.fault {
+            // A page of a higher level covers both tables, and leaves nothing to mount.
+            if end_block >= SEGMENT_TABLE.end_block() || end_block <= self.block {
+                return Err(error);
+            }
+            while self.block < end_block {
+                self.load_page(&[0; BLOCK_BYTES]);
+            }
         } else if self.block.is_multiple_of(PAGE_COPIES) {
             self.is_first_copy_lost = error.is_damage();
             self.block += 1;

@@ -22,8 +22,9 @@ pub enum ChunkFault {
     Transient,
     /// The data of a block is lost. A write replaces the block.
     LostBlock,
-    /// A page of the volume's block map is lost. The many blocks that it covers can be neither read nor written.
-    LostMap,
+    /// A page of the volume's block map is lost. The blocks before `end_block` that it covers can be neither read nor
+    /// written.
+    LostMap { end_block: u64 },
 }
 
 pub struct ChunkIoError {

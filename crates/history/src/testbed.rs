@@ -4,6 +4,7 @@ use crate::cursor::Cursor;
 use crate::format::{BLOCK_BYTES, Chunk};
 use crate::request::{ChunkFault, ChunkIoError, ChunkIoResult, ChunkOperation};
 use crate::store::{ChunkStore, PoolSpace};
+use core::ops::Range;
 use core::task::Poll;
 use rayos_base::time::{Duration, Instant};
 use std::collections::HashMap;
@@ -22,6 +23,8 @@ pub struct Testbed {
     pub(crate) bad_block: Option<u64>,
     /// Reads of this block fail with a transient error.
     pub(crate) unreadable_block: Option<u64>,
+    /// The blocks below a lost page of the block map.
+    pub(crate) lost_map: Range<u64>,
     /// The disk hangs after this many requests.
     pub(crate) requests_left: usize,
     pub(crate) blocks: HashMap<u64, Vec<u8>>,
@@ -41,6 +44,7 @@ impl Testbed {
             foreign_bytes: 0,
             bad_block: None,
             unreadable_block: None,
+            lost_map: 0..0,
             requests_left: usize::MAX,
             blocks: HashMap::new(),
             undo: HashMap::new(),
@@ -123,6 +127,13 @@ impl Testbed {
         match operation {
             ChunkOperation::Create => self.has_volume = true,
             ChunkOperation::Read(blocks) => {
+                if self.lost_map.clone().any(|it| blocks.contains(&it)) {
+                    let end_block = self.lost_map.end;
+                    return Err(ChunkIoError {
+                        fault: ChunkFault::LostMap { end_block },
+                        text: "damaged map".into(),
+                    });
+                }
                 if self.bad_block.is_some_and(|bad| blocks.contains(&bad)) {
                     return Err(ChunkIoError {
                         fault: ChunkFault::LostBlock,

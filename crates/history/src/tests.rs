@@ -1,6 +1,6 @@
 //! The promises of the store, on a volume in memory.
 
-use crate::format::{SEGMENT_TABLE, segment_blocks};
+use crate::format::{SEGMENT_TABLE, STREAM_TABLE, segment_blocks};
 use crate::store::STALL_TIMEOUT;
 use crate::{AppendError, Cursor, Direction, StreamClass, Testbed, TimeRange};
 use core::ops::Range;
@@ -173,6 +173,20 @@ fn a_bad_block_loses_at_most_its_segment_and_is_replaced() {
         bed.write(QUIET, 12..13, 10);
         assert_eq!(bed.bad_block, None);
     }
+}
+
+#[test]
+fn a_lost_map_page_hides_only_the_rows_that_it_covers() {
+    let mut bed = Testbed::new(POOL_BYTES);
+    for index in 0..STREAM_TABLE.rows_per_page() {
+        bed.write(&format!("logs/other/{index}"), 0..1, 10);
+    }
+    bed.write(QUIET, 0..2, 10);
+
+    bed.lost_map = 0..STREAM_TABLE.page_block(1);
+    bed.cut_power();
+    assert!(!bed.store.needs_mount());
+    assert_eq!(bed.times(QUIET), [0, 1]);
 }
 
 #[test]

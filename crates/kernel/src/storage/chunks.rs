@@ -131,12 +131,14 @@ impl UnreadableBlocks {
 fn to_chunk_error(error: &VolumeError, is_lost: bool) -> ChunkIoError {
     let fault = match error {
         _ if !is_lost => ChunkFault::Transient,
-        VolumeError::Damaged { damage } if damage.is_in_map() => ChunkFault::LostMap,
+        VolumeError::Damaged { damage } if damage.is_in_map() => ChunkFault::LostMap {
+            end_block: damage.block + damage.blocks,
+        },
         _ => ChunkFault::LostBlock,
     };
 
     // The node has the only copy of its history, so it leaves the deletion to an admin.
-    let text = if fault == ChunkFault::LostMap {
+    let text = if matches!(fault, ChunkFault::LostMap { .. }) {
         format!(
             "the history's block map is damaged; to give up the old history, run storage system delete history {VOLUME_NAME}"
         )
