@@ -46,7 +46,8 @@ use rayos_init_protocol::{Event, HostRequest, INIT_FAILED, PORT, encode};
 use rayos_service_spec::VmSpec;
 use rayos_vmm::VmParts;
 use rayos_vmm::devices::vsock::{Vsock, VsockStream};
-use rayos_volumes::{VolumeChange, VolumeOwner};
+use rayos_volumes::limits::VOLUME_CHANGES_MAX;
+use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 const ID_BYTES: usize = 3;
@@ -314,6 +315,28 @@ pub async fn change_pool(cx: &mut TaskContext, change: VolumeChange) -> Result<(
     cx.wait_until(|it| it.get::<Storage>().volumes.can_submit_change())
         .await;
     change_volumes(cx, VolumeOwner::Containers, change).await
+}
+
+/// Deletes root disks or unpacked images that nothing uses. Several share a transaction, because a read-only pool walks
+/// all its block maps after each transaction with a deletion.
+pub async fn delete_leftovers(cx: &mut TaskContext, names: &[VolumeName]) {
+    for batch in names.chunks(VOLUME_CHANGES_MAX / 2) {
+        let mut completions = Vec::new();
+        for name in batch {
+            cx.wait_until(|it| it.get::<Storage>().volumes.can_submit_change())
+                .await;
+            let deletion = VolumeChange::Delete { name: name.clone() };
+            completions.push(with_guests(cx, |guests, kernel| {
+                let client = &mut guests.volume_client;
+                client.submit_change(kernel, VolumeOwner::Containers, deletion)
+            }));
+        }
+
+        for completion in completions {
+            // Ignore errors, because another task may be deleting the volume, and a leftover only wastes space.
+            let _ = completion.await;
+        }
+    }
 }
 
 impl Sandboxes {

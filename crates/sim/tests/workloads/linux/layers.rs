@@ -163,5 +163,9 @@ fn an_unpacked_image_with_a_damaged_map_is_kept_if_no_node_can_read_its_layers()
     home.site.wait(5000);
 
     assert_eq!(home.unpacked_count(), 1);
-    assert_contains(&home.site.world.exec(0, "status problems").text, "image.");
+    let problems = home.site.world.exec(0, "status problems").text;
+    let (_, remedy) = problems.split_once("to give it up, run ").expect(&problems);
+    let line = format!("{} --force", remedy.lines().next().unwrap());
+    home.site.world.exec_ok(0, &line);
+    assert_eq!(home.unpacked_count(), 0);
 }

@@ -19,7 +19,6 @@ use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::vm::sandbox::{RootDisk, change_pool};
 use crate::workloads::vm::{ChunkCursor, change_volumes};
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::rc::{Rc, Weak};
@@ -36,6 +35,8 @@ const LAYER_PREFIX: &str = "layer.";
 const PARTIAL_PREFIX: &str = "partial.";
 const POOL_RESERVE_DIVISOR: u64 = 8;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Spares a failing disk from reading the same gigabytes in each round.
+const REREAD_INTERVAL: Duration = Duration::from_secs(3600);
 const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the manifest";
 
 #[derive(Default)]
@@ -52,6 +53,8 @@ pub(crate) struct LayerStore {
     /// The tasks that hold or want a lock, oldest first. The first live entry with a name holds that lock.
     locks: Vec<(String, Weak<()>)>,
     unused_since: BTreeMap<String, Instant>,
+    /// When `are_layers_readable` may read again after a failure.
+    reread_at: Instant,
 }
 
 impl LayerStore {
@@ -353,13 +356,8 @@ pub(crate) async fn stored_bytes(cx: &mut TaskContext) -> u64 {
     })
 }
 
-/// Deletes abandoned partial layers, and the layers that no image on this node has referred to for `retention`. If the
-/// pool is read-only, this first deletes the damaged parts of images that the node can get again.
+/// Deletes abandoned partial layers, and the layers that no image on this node has referred to for `retention`.
 pub(crate) async fn collect(cx: &mut TaskContext, retention: Duration) {
-    if cx.with(|cx, _| is_pool_read_only(cx)) {
-        Box::pin(delete_blocking(cx)).await;
-    }
-
     if cx.with(|cx, _| volume_names(cx).is_empty()) {
         return;
     }
@@ -390,8 +388,13 @@ enum BlockingPart {
     Snapshot,
 }
 
-/// Deletes the parts of images that keep the pool read-only, unless they are the only copy.
-async fn delete_blocking(cx: &mut TaskContext) {
+/// Deletes the parts of images that keep the pool read-only, unless they are the only copy. Fails if an unpacked image
+/// remains for that reason.
+pub(super) async fn delete_blocking(cx: &mut TaskContext) -> Result<(), Failure> {
+    if !cx.with(|cx, _| is_pool_read_only(cx)) {
+        return Ok(());
+    }
+
     // The pool blames a page that an unpacked image shares with a root disk on that disk. Leftovers would thus hide the
     // image's damage, and no container can start and clean them up.
     RootDisk::delete_unused(cx).await;
@@ -399,14 +402,20 @@ async fn delete_blocking(cx: &mut TaskContext) {
 
     read_programs(cx).await;
     while let Some((part, image)) = next_blocking(cx).await {
-        let result = match part {
-            BlockingPart::Layer(name) => delete_layer(cx, &name).await,
-            BlockingPart::Snapshot => delete_damaged_snapshot(cx, &image).await,
-        };
-        if result.is_err() {
-            // The next collection tries again.
-            return;
+        match part {
+            BlockingPart::Layer(name) => delete_layer(cx, &name).await?,
+            BlockingPart::Snapshot => delete_damaged_snapshot(cx, &image).await?,
         }
+    }
+
+    let mut remaining = cx.with(|cx, _| blocking_parts(cx)).into_iter();
+    match remaining.find(|(part, _)| matches!(part, BlockingPart::Snapshot)) {
+        Some((_, image)) => Err(format!(
+            "no node can read all layers of a damaged image; to give it up, run storage system delete containers {}",
+            snapshot_of(&image)
+        )
+        .into()),
+        None => Ok(()),
     }
 }
 
@@ -427,7 +436,8 @@ async fn delete_damaged_snapshot(cx: &mut TaskContext, image: &Digest) -> Result
 async fn next_blocking(cx: &mut TaskContext) -> Option<(BlockingPart, Digest)> {
     for (part, image) in cx.with(|cx, _| blocking_parts(cx)) {
         let has_other_copy = replication::count_other_copies(cx, image, 1).await > 0;
-        if has_other_copy || are_layers_readable(cx, &image).await {
+        let is_snapshot = matches!(part, BlockingPart::Snapshot);
+        if has_other_copy || (is_snapshot && are_layers_readable(cx, &image).await) {
             return Some((part, image));
         }
     }
@@ -442,10 +452,15 @@ async fn are_layers_readable(cx: &mut TaskContext, image: &Digest) -> bool {
     if layers.is_empty() || !cx.with(|cx, _| layers.iter().all(|it| is_stored(cx, it))) {
         return false;
     }
+    let now = cx.with(|cx, _| cx.now());
+    if now < with_store(cx, |store| store.reread_at) {
+        return false;
+    }
 
     for layer in &layers {
         let discard = async |_: &mut TaskContext, _: &[u8]| Ok(());
         if read(cx, layer, 0, discard).await.is_err() {
+            with_store(cx, |store| store.reread_at = now + REREAD_INTERVAL);
             return false;
         }
     }

@@ -20,7 +20,7 @@ use crate::workloads::containers::probe::{ProbeKind, ProbeSettings};
 use crate::workloads::containers::{ContainerSettings, Containers};
 use crate::workloads::containers::{Lookup, images};
 use crate::workloads::support_files;
-use crate::workloads::vm::sandbox::{LinuxRuntime, change_pool};
+use crate::workloads::vm::sandbox::{LinuxRuntime, delete_leftovers};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
@@ -32,7 +32,7 @@ use rayos_base::subject::UserId;
 use rayos_boot::BundledFile;
 use rayos_init_protocol::ContainerSpec;
 use rayos_service_spec::health::{Health, Probe};
-use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
+use rayos_volumes::{VolumeName, VolumeOwner};
 use serde::{Deserialize, Serialize};
 
 /// The image that holds the Linux kernel and the init for sandboxes.
@@ -218,10 +218,7 @@ pub async fn delete_unused_snapshots(cx: &mut TaskContext) {
                 }
             });
     });
-    for name in unused {
-        // Ignore the error, because a leftover snapshot only wastes space.
-        let _ = change_pool(cx, VolumeChange::Delete { name }).await;
-    }
+    delete_leftovers(cx, &unused).await;
 }
 
 /// Returns the cluster's images that this node has unpacked.

@@ -45,7 +45,7 @@ const COPY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct LayerReplicator {
     round: Option<Receiver<Result<(), Failure>>>,
     due: Instant,
-    /// The error of the last round, if that round failed to fetch a layer.
+    /// The error of the last round, if that round failed to fetch a layer or to repair an image.
     pub warning: Option<String>,
     /// The Linux images of which this node had all layers when it last looked.
     complete: BTreeSet<Digest>,
@@ -96,9 +96,10 @@ async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
         let _ = program_files::list(cx).await;
     }
     layers::read_programs(cx).await;
+    let mut result = Box::pin(layers::delete_blocking(cx)).await;
     layers::collect(cx, RETENTION).await;
     cx.with(|cx, _| update_complete(cx));
-    let mut result = Ok(());
+
     for digest in cx.with(|cx, _| Containers::stored_programs(cx)) {
         let missing = cx.with(|cx, _| missing_layers(cx, &digest));
         if missing.is_empty() {
@@ -107,7 +108,8 @@ async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
         let user = cx.with(|cx, _| images::owner(cx.config.current(), &digest));
         let name = format!("image {}", Hex(&digest[..SHORT_DIGEST_BYTES]));
         if let Err(why) = copy_layers(cx, &name, &missing, user).await {
-            result = Err(format!("this node lacks a layer of {name}: {}", why.text).into());
+            let failure = format!("this node lacks a layer of {name}: {}", why.text);
+            result = result.and(Err(failure.into()));
         }
         cx.with(|cx, _| update_complete(cx));
     }

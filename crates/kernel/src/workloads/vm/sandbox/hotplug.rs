@@ -5,7 +5,7 @@
 //!
 //! Invariant: a detached disk keeps its slot and its volume until its last read or write has ended.
 
-use super::{Sandbox, change_pool};
+use super::{Sandbox, change_pool, delete_leftovers};
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::vm::devices::disk::GuestDisk;
@@ -85,10 +85,7 @@ impl RootDisk {
     pub async fn delete_unused(cx: &mut TaskContext) {
         let mut unused = cx.with(|cx, _| unheld_roots(cx));
         unused.retain(|it| !Self::is_retained(it));
-        for name in unused {
-            // Ignore errors, because an earlier cleanup task may already be deleting the volume.
-            let _ = change_pool(cx, VolumeChange::Delete { name }).await;
-        }
+        delete_leftovers(cx, &unused).await;
     }
 
     /// Creates the disk as a clone of the image's `snapshot`. An existing disk is kept, unless it is marked as damaged.
