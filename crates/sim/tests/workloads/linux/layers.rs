@@ -117,7 +117,7 @@ fn a_layer_that_keeps_the_pool_read_only_is_deleted_once_another_node_has_its_im
 #[test]
 fn an_unpacked_image_with_a_damaged_map_is_unpacked_again_and_its_container_keeps_its_files() {
     let mut home = Home::with_one_node();
-    let body = json!({ "Image": "busybox:1", "Cmd": ["open /root/1; append; sync"] });
+    let body = json!({ "Image": "busybox:1", "Cmd": ["open /var/1; append; sync"] });
     home.call_docker("POST /containers/create?name=box", &body.to_string(), 201);
     home.call_docker("POST /containers/box/start", "", 204);
     home.wait_for_action(&Action::Synced { file: 1 }, 1);
