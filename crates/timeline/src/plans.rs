@@ -78,6 +78,7 @@ impl PlanObserver {
                     events.push(move_event(old, replica, "moved"));
                 } else if old.reason == Some(LeaveReason::Drained)
                     && old.revision == replica.revision
+                    && !state.desired.drained.contains(&replica.node)
                 {
                     events.push(restart_event(replica));
                 }

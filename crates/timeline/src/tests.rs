@@ -209,11 +209,15 @@ fn a_replica_that_has_stopped_for_a_drain_and_returns_to_its_node_has_restarted(
     let mut observer = PlanObserver::default();
     let mut successor = state.plan.replicas[0].clone();
     successor.id += 1;
+    state.plan.number += 1;
+    observer.observe(&state);
 
     state.desired.drained.insert(1);
     state.plan.number += 1;
     state.plan.replicas[0].phase = ReplicaPhase::Leaving(1);
     observer.observe(&state);
+    // A node that boots meanwhile sees the old replica for the first time.
+    assert_eq!(PlanObserver::default().observe(&state), []);
 
     state.desired.drained.clear();
     state.plan.number += 1;
