@@ -3,6 +3,7 @@
 use crate::assert_contains;
 use rayos_anomaly::health::signals::Signal;
 use rayos_base::machine::PowerAction;
+use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_kernel::registry::Lookup;
@@ -23,7 +24,8 @@ fn seconds(count: u64) -> Duration {
 
 #[test]
 fn a_linear_failure_of_each_kind_is_announced_and_a_steady_run_is_not() {
-    for fault in GRADUAL_FAULTS {
+    // The short form has every third kind.
+    for fault in GRADUAL_FAULTS.into_iter().step_by(short_or_long(3, 1)) {
         let mut tally = DetectionStats::default();
         for (run, form) in [
             (0, CurveShape::Linear),

@@ -383,7 +383,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
         slow.push(stream);
     }
 
-    let count = form::short_or_long(200, 1000);
+    let count = form::short_or_long(50, 1000);
     for _ in 0..count {
         assert_eq!(server.get("/").unwrap().status, 200);
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rayos_tests::form::check_each;
+use rayos_tests::form::{check_each, short_or_long};
 use rayos_tests::panic_report::PanicReport;
 use rayos_tests::{cores, screen};
 use xtask::deadline::Deadline;
@@ -113,7 +113,8 @@ mod interop {
                 ["stage: shell", PROMPT.trim_end()],
             ),
         ];
-        check_each(&cases, |(boot, settings, texts)| {
+        let count = short_or_long(2, cases.len());
+        check_each(&cases[..count], |(boot, settings, texts)| {
             let mut terminal = Terminal::boot(&config(*boot, settings), WITHIN)?;
             // The kernel waits for the serial line, so that must be read.
             terminal.expect(texts[1], WITHIN)?;

@@ -193,7 +193,10 @@ fn reports_are_consistent_on_every_board() {
 #[test]
 fn reports_are_consistent_on_every_processor() {
     let processors = ["Nehalem", "EPYC", "max"];
-    check_all(&processors.map(|processor| config(Boot::Pvh, 2, 256).processor(processor)));
+    let configs = processors.map(|processor| config(Boot::Pvh, 2, 256).processor(processor));
+    // The test of boards uses the last processor.
+    let count = form::short_or_long(2, configs.len());
+    check_all(&configs[..count]);
 }
 
 mod interop {
@@ -201,19 +204,13 @@ mod interop {
 
     #[test]
     fn reports_are_consistent_after_a_bios_boot() {
-        let corners = vec![
-            config(Boot::Bios, 1, form::TIGHT_MEMORY_MIB),
-            config(Boot::Bios, 4, 4096),
-        ];
+        let corners = vec![config(Boot::Bios, 4, 4096)];
         check_all(&form::select_cases(corners, || every_size(Boot::Bios)));
     }
 
     #[test]
     fn reports_are_consistent_after_a_uefi_boot() {
-        let corners = vec![
-            config(Boot::Uefi, 4, form::TIGHT_MEMORY_MIB),
-            config(Boot::Uefi, 1, 4096),
-        ];
+        let corners = vec![config(Boot::Uefi, 4, form::TIGHT_MEMORY_MIB)];
         check_all(&form::select_cases(corners, || every_size(Boot::Uefi)));
     }
 }

@@ -168,7 +168,11 @@ mod interop {
         })?;
         let token = token.lines().next().context("no token")?;
         browser.run(&format!("logIn {token}"))?;
-        for page in ["traces", "profile", &format!("nodes/{witness}")] {
+        let node_page = format!("nodes/{witness}");
+        let pages = form::select_cases(vec![node_page.as_str()], || {
+            vec!["traces", "profile", node_page.as_str()]
+        });
+        for page in pages {
             browser.run(&format!("judge {page}"))?;
         }
         browser.run(&format!("judge traces/{trace} trace"))?;

@@ -101,6 +101,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "the scenario `diststore.txt` and `a_compose_project_and_its_data_outlive_their_pc` are the short form"]
 fn objects_are_read_and_written_without_one_of_three_nodes() -> Result<()> {
     let mut site = Site::with_blank_disks(3, 1)?;
     site.expect(1, "diststore put bulk/0 'first object'", "stored")?;

@@ -243,6 +243,7 @@ fn run_all_faults(nodes: u8) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "the scenario `notary.txt` and `tpm2_tools_accept_the_quote_in_a_certificate` are the short form"]
 fn honest_nodes_agree_with_one_of_four_byzantine() -> anyhow::Result<()> {
     run_all_faults(4)
 }

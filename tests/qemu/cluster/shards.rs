@@ -173,6 +173,7 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "the simulated `splits_merges_and_moves_under_load_and_faults_lose_nothing` is the short form"]
 fn transactions_are_serializable_while_nodes_fail_and_shards_change() -> anyhow::Result<()> {
     if form::is_long_run() {
         try_cluster(3, 2)?;

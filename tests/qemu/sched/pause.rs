@@ -85,6 +85,7 @@ fn common_term(cluster: &mut Cluster) -> anyhow::Result<Option<u64>> {
 }
 
 #[test]
+#[ignore = "the simulated `nodes_that_are_paused_together_keep_their_leader_and_their_peers` is the short form"]
 fn a_cluster_that_is_paused_as_a_whole_keeps_its_term() {
     let mut plan = ClusterConfig::bootstrapped(3, "");
     // This delay raises the election timeout to 1.8 s, in case the host resumes one node later than the others.

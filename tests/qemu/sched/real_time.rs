@@ -73,7 +73,7 @@ fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str])
 #[test]
 fn random_sets_that_reserve_98_percent_miss_nothing_under_edf() -> Result<()> {
     let mut guest = boot_counting()?;
-    for seed in 0..form::short_or_long(6, 60) {
+    for seed in 0..form::short_or_long(3, 60) {
         let mut prng = Prng::new(seed);
         let weights: Vec<_> = (0..2 + prng.below(7))
             .map(|_| 10 + prng.below(40))

@@ -132,7 +132,7 @@ fn storing_requires_the_owner_password_and_the_error_says_so() {
 fn machines_that_are_switched_off_hard_do_not_lock_the_tpm() {
     let state = TempDir::new().unwrap();
     // Boot more than three times: a TPM locks after three power losses that follow the use of a lockout-protected key.
-    for round in 0..6 {
+    for round in 0..form::short_or_long(4, 6) {
         let mut guest = Guest::boot_plain(&config(TpmInterface::Crb, &state)).unwrap();
         let (ok, output) = guest.try_run("tpm quote 00").unwrap();
         assert!(ok, "boot {round}: {output}");

@@ -1,6 +1,9 @@
 //! Runs the simulator's scenario files against a real kernel.
+//!
+//! The short form leaves out those that need a boot of their own and also run in the simulator.
 
 use rayos_sim::scenario::{self, Scenario, TargetKind};
+use rayos_tests::form;
 use rayos_tests::scenario::MachineTarget;
 use xtask::workspace;
 
@@ -14,6 +17,10 @@ fn every_scenario_gets_its_answers_from_a_real_kernel() {
         let text = std::fs::read_to_string(&path).unwrap();
         let scenario = Scenario::parse(&name, &text).unwrap();
         if scenario.only == Some(TargetKind::Sim) {
+            continue;
+        }
+        let is_in_short_form = scenario.shares_machine || scenario.only.is_some();
+        if !is_in_short_form && !form::is_long_run() {
             continue;
         }
         run_count += 1;

@@ -202,6 +202,7 @@ fn cuts() -> u64 {
 }
 
 #[test]
+#[ignore = "`fsck_finds_no_error_after_power_cuts` makes the same checks, and is the short form"]
 fn nothing_acknowledged_is_lost_when_the_power_goes_at_any_moment() -> anyhow::Result<()> {
     run_cuts(
         &TempDir::new()?,

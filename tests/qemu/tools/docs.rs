@@ -448,6 +448,7 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "the_jobs_of_the_readme_can_be_followed is the short form"]
     fn the_tutorial_can_be_followed() -> anyhow::Result<()> {
         let outputs = clusters::follow("docs/tutorial.md")?;
 

@@ -22,7 +22,9 @@ const PARTS: [Part; 4] = [
 ];
 
 /// Checks that the evidence is accepted and every corruption is rejected; returns the number of corruptions.
-pub fn check_tampering_detected(evidence: &Evidence) -> anyhow::Result<usize> {
+///
+/// The corrupted bytes of each part are `step` bytes apart.
+pub fn check_tampering_detected(evidence: &Evidence, step: usize) -> anyhow::Result<usize> {
     let scratch = TempDir::new()?;
     let is_accepted = |evidence: &Evidence| -> anyhow::Result<bool> {
         let files = evidence.write(scratch.path())?;
@@ -35,7 +37,7 @@ pub fn check_tampering_detected(evidence: &Evidence) -> anyhow::Result<usize> {
     for (name, part) in PARTS {
         let count = part(&mut evidence.clone()).len();
         ensure!(count > 0, "there is no {name}");
-        for at in 0..count {
+        for at in (0..count).step_by(step) {
             for bit in &bits {
                 let mut changed = evidence.clone();
                 // Vary the bit from byte to byte, so that a short run covers all bit positions.

@@ -1,6 +1,7 @@
 //! Machines that were installed without cluster settings become a cluster.
 
 use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
@@ -411,7 +412,9 @@ fn join_ledger(world: &mut World, member: usize, newcomer: usize) {
 
 #[test]
 fn the_end_of_the_ledger_is_reported_and_takes_force_if_it_was_used() {
-    for (is_used, is_shared) in [(false, false), (true, false), (true, true)] {
+    // The next test also ends an empty ledger.
+    let cases = [(false, false), (true, false), (true, true)];
+    for (is_used, is_shared) in cases.into_iter().skip(short_or_long(2, 0)) {
         let mut world = installed(3);
         (1..3).for_each(|machine| admit(&mut world, machine));
         if is_shared {
@@ -463,7 +466,8 @@ fn the_end_of_an_empty_ledger_is_not_in_the_status_although_the_one_before_a_res
 
 #[test]
 fn a_rescue_founds_a_new_ledger_unless_the_survivor_was_its_only_member() {
-    for (survivor, is_shared, is_kept) in [(0, false, true), (0, true, false), (1, false, false)] {
+    let cases = [(0, false, true), (0, true, false), (1, false, false)];
+    for (survivor, is_shared, is_kept) in cases.into_iter().take(short_or_long(2, 3)) {
         let mut world = installed(3);
         let line = admit_line(&mut world, 1);
         world.exec_ok(0, &line);

@@ -96,6 +96,7 @@ impl Home {
 }
 
 #[test]
+#[ignore = "its shorter form is another_subnet_interrupts_no_node_and_status_tells_how_to_move_the_address"]
 fn a_late_server_with_other_addresses_interrupts_no_node() {
     Home::new().replace_router(Ipv4Addr::new(10, 1, 0, 2));
 }

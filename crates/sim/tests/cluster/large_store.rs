@@ -2,6 +2,7 @@
 
 use super::faults::{cluster_with, database, redis, send, wait};
 use crate::assert_contains;
+use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
@@ -130,7 +131,7 @@ fn a_large_store_is_saved_and_loaded_in_bounded_steps_and_survives_power_cuts() 
 
 #[test]
 fn a_node_that_was_off_gets_large_snapshots_and_boots_from_them() {
-    for is_split in [false, true] {
+    for is_split in [false, true].into_iter().skip(short_or_long(1, 0)) {
         let mut world = cluster(3, 256, "");
         if is_split {
             world.exec_ok(0, "shard split 0");

@@ -5,7 +5,7 @@ use super::faults::{cluster_with, database, redis, send, wait};
 use crate::api::lab::Lab;
 use crate::assert_contains;
 use rayos_base::prng::Prng;
-use rayos_base::seeds::seeds;
+use rayos_base::seeds::{seeds, short_or_long};
 use rayos_base::time::Duration;
 
 /// Statements whose effects depend on time, chance, addresses, the order of tables or the collector.
@@ -31,7 +31,7 @@ fn word(source: &str) -> String {
 
 #[test]
 fn replicas_that_ran_random_scripts_have_equal_digests_for_any_seed() {
-    for seed in seeds(0..3) {
+    for seed in seeds(0..short_or_long(1, 3)) {
         let world = &mut super::large_store::cluster(3, 256, "");
         let mut prng = Prng::new(seed);
         let loaded = redis(world, 0, &format!("SCRIPT LOAD {}", word(DIGEST)));

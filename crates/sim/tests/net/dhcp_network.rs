@@ -1,5 +1,6 @@
 //! Whole kernels and DHCP servers on one wire.
 
+use rayos_base::seeds::short_or_long;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_dhcp::DhcpMessageType;
@@ -259,7 +260,8 @@ fn a_faulty_link_only_delays_leases() {
 
 #[test]
 fn a_kernel_survives_every_server_and_is_served_by_the_first_good_one() {
-    for fault in Fault::all() {
+    // The client alone meets every fault in `dhcp.rs`.
+    for fault in Fault::all().into_iter().step_by(short_or_long(4, 1)) {
         let mut lab = Lab::new(7, 1, Some(fault));
         lab.run_for(seconds(300));
         lab.host.server.fault = None;

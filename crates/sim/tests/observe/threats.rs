@@ -3,6 +3,7 @@
 use rayos_base::evidence::{Suspect, SuspectAction};
 use rayos_base::fixed::Text;
 use rayos_base::machine::PowerAction;
+use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
 use rayos_kernel::registry::Lookup;
 use rayos_sim::attacks::{
@@ -12,6 +13,17 @@ use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 
 use crate::lan_node;
+
+/// Only the long form has these cases. Each simulates many minutes, and has a quicker relative.
+const SLOW_CASES: [&str; 7] = [
+    "scan, 15 s to 5 min a port",
+    "guessing, 10 s to 4 min a try",
+    "office that mistypes now and then",
+    "scraper with an old token",
+    "monitor checks closed ports",
+    "noise at all ports, one every 5 s",
+    "container reports in JSON",
+];
 
 #[track_caller]
 fn expect(stage: &mut AttackRig, line: &str, part: &str) {
@@ -30,10 +42,11 @@ fn guess(stage: &mut AttackRig, from: u8, count: usize) {
 
 #[test]
 fn plain_attacks_are_detected_and_plain_use_is_not() {
+    let left_out: &[&str] = short_or_long(&SLOW_CASES[..], &[]);
     for case in ATTACKS
         .iter()
         .chain(BENIGN_CASES)
-        .filter(|it| it.weakness.is_empty())
+        .filter(|it| it.weakness.is_empty() && !left_out.contains(&it.name))
     {
         let expected = (!case.signs.is_empty()).then_some(true);
         assert_eq!(case.run(1).map(|it| it.is_right), expected, "{}", case.name);

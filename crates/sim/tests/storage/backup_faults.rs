@@ -2,8 +2,10 @@
 
 use super::backup::{URL, assert_fails, ids, run};
 use super::snapshots::fill_pool;
+use crate::age::leap;
 use crate::{assert_contains, lan_node};
 use rayos_base::prng::Prng;
+use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World};
@@ -115,6 +117,17 @@ impl Site {
         self.world.read_answer(0, SECOND).unwrap();
     }
 
+    /// The short form leaps over most of the hour. Each leap is too short for a lock on the repository to expire.
+    fn pass_an_hour(&mut self) {
+        let end = self.world.now() + Duration::from_secs(3600);
+        for _ in 0..short_or_long(11, 0) {
+            self.world.run_for(Duration::from_secs(20));
+            leap(&mut self.world, Duration::from_secs(280));
+        }
+        let rest = end.since(self.world.now());
+        self.world.run_for(rest);
+    }
+
     fn cut_all_power(&mut self) {
         (0..self.node_count).for_each(|node| self.world.power_cycle(node));
     }
@@ -173,7 +186,7 @@ fn a_backup_waits_for_a_store_that_is_away_for_an_hour() {
     site.start("backup create far");
     site.world.run_for(Duration::from_secs(8));
     site.world.crash(1);
-    site.world.run_for(Duration::from_secs(3600));
+    site.pass_an_hour();
     assert_contains(
         &site.world.exec(0, "status problems").text,
         "the backup to far is waiting",
@@ -395,7 +408,7 @@ fn a_restore_takes_no_space_that_others_need() {
     // This writer stays.
     run(&mut site.world, 0, &format!("storage delete copy{count}"));
     crowd_out(site);
-    site.world.run_for(Duration::from_secs(3600));
+    site.pass_an_hour();
     assert_contains(&site.wait_for_answer(0), "failed: volume");
     assert!(!run(&mut site.world, 0, "diststore volumes").contains("restore:"));
 }

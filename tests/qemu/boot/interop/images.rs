@@ -203,7 +203,7 @@ const BOTH: [Firmware; 2] = [Firmware::Bios, Firmware::Uefi];
 
 #[test]
 fn a_config_that_an_editor_has_replaced_is_in_force() {
-    for firmware in BOTH {
+    for firmware in form::select_cases(vec![Firmware::Uefi], || BOTH.to_vec()) {
         let replace = |image: &Path, firmware| {
             boot_partition::replace_config(
                 image,
@@ -227,7 +227,7 @@ fn fsck_accepts_the_boot_partition() {
 
 #[test]
 fn a_missing_config_is_reported_and_boot_continues() {
-    for firmware in BOTH {
+    for firmware in form::select_cases(vec![Firmware::Bios], || BOTH.to_vec()) {
         let edited = EditedImage::new(firmware, "shell=framed", boot_partition::delete_config);
         edited.unwrap().reports_missing_config().unwrap();
     }

@@ -76,7 +76,7 @@ fn with_secure_boot_the_signed_image_boots_and_a_changed_one_does_not() -> Resul
         BootSource::Image(image),
         &["Secure Boot is on", PROMPT],
     )?;
-    for (files, text) in [
+    let refused = [
         (
             changed(|it| it.kernel[1 << 20] ^= 1),
             "rayos.elf has changed since it was signed",
@@ -88,7 +88,9 @@ fn with_secure_boot_the_signed_image_boots_and_a_changed_one_does_not() -> Resul
         // The first byte of the kernel's digest.
         (changed(|it| it.uefi_loader[4096] ^= 1), "Access Denied"),
         (foreign, "Access Denied"),
-    ] {
+    ];
+    let count = form::short_or_long(1, refused.len());
+    for (files, text) in refused.into_iter().take(count) {
         prints(
             &config,
             BootSource::Image(files.write_disk(Firmware::Uefi, scratch.path())?),

@@ -183,8 +183,12 @@ fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
     println!("wrk to {service}: {output}");
     ensure!(!output.contains("Non-2xx") && !output.contains("Socket errors"));
     let authority = format!("-H:authority: {service}");
+    let small_count = form::short_or_long(500, 2000);
     // The large files compete for a connection window of 64 KiB.
-    for (path, count, options) in [("", 2000, ["-c4", "-m16"]), ("large", 16, ["-W16", "-m16"])] {
+    for (path, count, options) in [
+        ("", small_count, ["-c4", "-m16"]),
+        ("large", 16, ["-W16", "-m16"]),
+    ] {
         let count = (count * scale).to_string();
         let url = format!("{url}{path}");
         let output = lab.run(

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{BRIDGE, HOST, Lab};
-use rayos_tests::poll;
+use rayos_tests::{form, poll};
 use xtask::deadline::Deadline;
 use xtask::linux;
 use xtask::qemu::devices::{Device, NetBackend};
@@ -317,7 +317,10 @@ fn hosts_behind_two_nodes_reach_each_other_and_linux_in_every_kind_of_network() 
         ["-q", "-ia0", "-ia1", "-ia2", "-w", &file.to_string_lossy()],
     )?;
     capture.wait_for_log("File:", WITHIN)?;
-    for part in [bridge, vxlan, nat, trunk, spanning_tree] {
+    let parts = [bridge, vxlan, nat, trunk, spanning_tree];
+    // The spanning tree waits for timers. Its short form is `a_loop_of_three_switches_is_broken_and_heals_at_every_link`.
+    let count = form::short_or_long(parts.len() - 1, parts.len());
+    for part in parts.into_iter().take(count) {
         part(&lab, &mut sides).with_context(|| {
             let describe = |side: &mut Side| {
                 ["network ports", "network stp", "netio"]
@@ -327,7 +330,11 @@ fn hosts_behind_two_nodes_reach_each_other_and_linux_in_every_kind_of_network() 
         })?;
     }
     capture.stop();
-    dissect(&lab, "wires", &["vxlan", "vlan", "stp", "tcp"])?;
+    let mut protocols = vec!["vxlan", "vlan", "tcp"];
+    if form::is_long_run() {
+        protocols.push("stp");
+    }
+    dissect(&lab, "wires", &protocols)?;
     sides
         .iter_mut()
         .try_for_each(|side| side.node.check_health())

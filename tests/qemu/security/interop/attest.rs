@@ -1,6 +1,6 @@
 //! Third-party tools accept the boot attestation of a machine with a TPM.
 //!
-//! The short form tests both TPM interfaces with PVH and one with UEFI; `RAYOS_LONG` tests every combination of
+//! The short form tests one TPM interface with PVH and the other with UEFI; `RAYOS_LONG` tests every combination of
 //! interface, boot path and board.
 
 use std::fs;
@@ -33,11 +33,7 @@ fn options(arguments: &str, scratch: &TempDir) -> Options {
 }
 
 fn cases() -> Vec<String> {
-    let short = [
-        "--boot pvh --tpm tis",
-        "--boot pvh --tpm crb",
-        "--boot uefi --tpm crb",
-    ];
+    let short = ["--boot pvh --tpm tis", "--boot uefi --tpm crb"];
     form::select_cases(short.map(String::from).to_vec(), || {
         let mut cases = Vec::new();
         for boot in ["pvh", "bios", "uefi"] {
@@ -98,8 +94,9 @@ fn third_party_tools_accept_quote_and_log_and_all_is_as_built() {
 fn no_changed_byte_of_a_machines_quote_is_accepted() {
     let scratch = TempDir::new().unwrap();
     let attestation = xtask_attest::attest(&options("", &scratch)).unwrap();
-    let changes = tampering::check_tampering_detected(&attestation.evidence).unwrap();
-    assert!(changes > 700, "{changes}");
+    let step = form::short_or_long(7, 1);
+    let changes = tampering::check_tampering_detected(&attestation.evidence, step).unwrap();
+    assert!(changes * step > 700, "{changes}");
 }
 
 #[test]

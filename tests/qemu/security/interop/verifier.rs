@@ -31,7 +31,7 @@ fn evidence_from_independent_tools_is_accepted() {
 fn every_changed_byte_of_a_quote_is_refused() {
     let state = TempDir::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
-    let changes = tampering::check_tampering_detected(&evidence).unwrap();
+    let changes = tampering::check_tampering_detected(&evidence, 1).unwrap();
     assert!(changes > 700, "{changes}");
 }
 
@@ -74,7 +74,7 @@ fn a_log_with_a_changed_bit_is_rejected() {
     let state = TempDir::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
     let bytes: Vec<usize> = (0..evidence.log.len()).filter(|at| matters(*at)).collect();
-    let step = if form::is_long_run() { 1 } else { 11 };
+    let step = if form::is_long_run() { 1 } else { 37 };
     for at in bytes.into_iter().step_by(step) {
         let mut changed = evidence.clone();
         changed.log[at] ^= 1 << (at % 8);

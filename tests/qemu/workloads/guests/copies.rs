@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::TcpStream;
 use std::time::Instant;
 
+use rayos_tests::form;
 use rayos_tests::lab::{BRIDGE, HOST, Lab};
 
 use super::*;
@@ -113,7 +114,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     // A failed clone leaves no name or volume that would block the next one.
     first.expect_error("vm clone web copy net=absent", "has that name")?;
     first.run_all(&["compress level fast", "compress run"])?;
-    for host in 10..13 {
+    for host in 10..form::short_or_long(12, 13) {
         let begun = Instant::now();
         first.run(&format!("vm clone web copy mac=0200000000{host:02x}"))?;
         first.expect_log("copy", "address")?;
@@ -160,7 +161,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
         "vm type web fill",
         "vm migrate web 2",
     ])?;
-    for chunk in (0..128).step_by(3) {
+    for chunk in (0..128).step_by(form::short_or_long(9, 3)) {
         assert_eq!(second.run_in_guest("web", &format!("read {chunk}"))?, "1");
     }
     drop(first);

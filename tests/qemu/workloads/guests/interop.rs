@@ -31,14 +31,15 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
     node.run("vm type one 'mke2fs -b 4096 -F /dev/vda; mount -t ext4 /dev/vda /mnt; echo kept $((6 * 7)) > /mnt/a; umount /mnt; echo status $?'")?;
     node.expect_log("one", "status 0")?;
 
-    println!("{}", node.try_run("vm clone one two")?.1);
-    node.run("vm type two '/connect again; mount -t ext4 /dev/vda /mnt; cat /mnt/a'")?;
-    node.expect_log("two", "kept 42")?;
-    fetch_and_ping(&mut node, "two")?;
-    node.run_all(&["vm kill two", "vm balloon one 112M"])?;
-    node.expect("vm stats one", &format!("\"reserved_bytes\":{}", 112 << 20))?;
-    compress(&mut node)?;
+    // The short form leaves clones, the balloon, compression and snapshots to the tests with the small guest.
     if form::is_long_run() {
+        println!("{}", node.try_run("vm clone one two")?.1);
+        node.run("vm type two '/connect again; mount -t ext4 /dev/vda /mnt; cat /mnt/a'")?;
+        node.expect_log("two", "kept 42")?;
+        fetch_and_ping(&mut node, "two")?;
+        node.run_all(&["vm kill two", "vm balloon one 112M"])?;
+        node.expect("vm stats one", &format!("\"reserved_bytes\":{}", 112 << 20))?;
+        compress(&mut node)?;
         node.run_all(&[
             "vm snapshot one saved",
             "vm kill one",

@@ -56,6 +56,7 @@ fn run_and_cut_again(mut bench: Bench, prng: &mut Prng) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "its shorter form is the_same_with_torn_writes_for_any_seed"]
 fn a_cut_at_every_boundary_keeps_what_was_acknowledged_and_invents_nothing_for_any_seed() {
     seeds(0..1).for_each(|seed| cut_at_every_boundary(seed, false));
 }
