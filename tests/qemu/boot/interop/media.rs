@@ -89,7 +89,7 @@ fn with_secure_boot_the_signed_image_boots_and_a_changed_one_does_not() -> Resul
         (changed(|it| it.uefi_loader[4096] ^= 1), "Access Denied"),
         (foreign, "Access Denied"),
     ];
-    let count = form::short_or_long(1, refused.len());
+    let count = form::short_or_long(2, refused.len());
     for (files, text) in refused.into_iter().take(count) {
         prints(
             &config,
