@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_drivers::limits::SERIAL_RECEIVE_BYTES;
+use rayos_tests::poll;
 use rayos_tests::report::{self, Report};
-use xtask::qemu::{Boot, ExitKind, Platform, QemuConfig};
+use xtask::deadline::Deadline;
+use xtask::qemu::{Boot, BootSource, ExitKind, Machine, Platform, QemuConfig};
 use xtask::session::{PROMPT, Terminal};
 
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
@@ -320,4 +322,19 @@ fn a_long_answer_is_spread_over_many_ticks() -> anyhow::Result<()> {
         "{bytes} bytes in {ticks} ticks"
     );
     Ok(())
+}
+
+#[test]
+fn the_line_holds_as_much_as_the_firmware_prints_while_nobody_reads() -> anyhow::Result<()> {
+    const FIRMWARE_BYTES: u64 = 500;
+    let config = QemuConfig::new(Boot::Pvh).setting("boot=verbose");
+    let kernel = xtask::kernel::ensure_built(config.build)?;
+    let source = BootSource::prepare(&config, &kernel)?;
+    let mut machine = Machine::start(&config, &source, Deadline::after(BOOT_WITHIN))?;
+
+    let line = machine.take_serial().context("no serial line")?;
+    poll::until("unread output", BOOT_WITHIN, || {
+        let unread_bytes = rustix::io::ioctl_fionread(&line)?;
+        Ok((unread_bytes >= FIRMWARE_BYTES).then_some(()))
+    })
 }

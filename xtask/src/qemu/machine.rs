@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::process::{Child, ExitStatus, Stdio};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::sockopt::set_socket_send_buffer_size;
 
 use super::PROGRAM;
 use super::config::QemuConfig;
@@ -83,19 +85,21 @@ impl Machine {
             None => None,
         };
         let scratch = TempDir::new().context("cannot create a temporary directory")?;
-        let serial_path = scratch.path().join("serial");
+        let (serial, qemu_serial) = serial_sockets().context("cannot create the serial socket")?;
         let control_path = scratch.path().join("control");
-        let serial_listener =
-            UnixListener::bind(&serial_path).context("cannot create the serial socket")?;
         let control_listener =
             UnixListener::bind(&control_path).context("cannot create the control socket")?;
 
         let mut arguments = config.board_arguments();
-        for (name, path, front) in [
-            ("serial", &serial_path, "-serial"),
-            ("control", &control_path, "-qmp"),
+        for (name, address, front) in [
+            ("serial", "fd=0".into(), "-serial"),
+            (
+                "control",
+                format!("path={}", control_path.display()),
+                "-qmp",
+            ),
         ] {
-            let socket = format!("socket,id={name},path={}", path.display());
+            let socket = format!("socket,id={name},{address}");
             let use_as = format!("chardev:{name}");
             arguments.extend(["-chardev", &socket, front, &use_as].map(Into::into));
         }
@@ -116,18 +120,13 @@ impl Machine {
         };
         command
             .args(&arguments)
-            .stdin(Stdio::null())
+            .stdin(OwnedFd::from(qemu_serial))
             .stdout(Stdio::null())
             .stderr(stderr);
         let started = Instant::now();
         let mut child = process::spawn_long_lived(command).context("cannot start QEMU")?;
-        let mut accept = |listener| {
-            accept(listener, &mut child.0, deadline)
-                .with_context(|| format!("QEMU failed to start: {}", read_stderr(&scratch)))
-        };
-        let serial = accept(&serial_listener)?;
-        let control = accept(&control_listener)?;
-        let qmp = Qmp::handshake(control, deadline)
+        let qmp = accept(&control_listener, &mut child.0, deadline)
+            .and_then(|control| Qmp::handshake(control, deadline))
             .with_context(|| format!("QEMU failed to start: {}", read_stderr(&scratch)))?;
         Ok(Machine {
             child,
@@ -166,7 +165,7 @@ impl Machine {
         self.tpm.as_mut()
     }
 
-    /// QEMU's command line, ready to paste into a shell. The sockets it names are removed when the machine is dropped.
+    /// QEMU's command line, quoted for a shell. The sockets it names are removed when the machine is dropped.
     pub fn command_line(&self) -> &str {
         &self.command_line
     }
@@ -200,6 +199,17 @@ impl Machine {
             process::kill_and_reap(&mut self.child.0);
         }
     }
+}
+
+/// Returns our end of the serial line, and QEMU's.
+///
+/// QEMU sends each byte in a packet of its own, so a default socket is full after 278 bytes. UEFI firmware does not wait
+/// for a reader that is late, but drops the rest of its line.
+fn serial_sockets() -> io::Result<(UnixStream, UnixStream)> {
+    const SEND_BUFFER_BYTES: usize = 1 << 20;
+    let (own, qemu) = UnixStream::pair()?;
+    set_socket_send_buffer_size(&qemu, SEND_BUFFER_BYTES)?;
+    Ok((own, qemu))
 }
 
 /// Waits for QEMU to connect; fails if QEMU exits first.
