@@ -24,6 +24,8 @@ struct KnownReplica {
     node: NodeNumber,
     revision: u32,
     reason: Option<LeaveReason>,
+    /// Whether the last plan had it stop.
+    is_leaving: bool,
     has_successor: bool,
 }
 
@@ -54,6 +56,7 @@ impl PlanObserver {
                     node: replica.node,
                     revision: replica.revision,
                     reason: None,
+                    is_leaving: false,
                     has_successor: false,
                 }
             });
@@ -61,7 +64,12 @@ impl PlanObserver {
             if known.node != replica.node {
                 events.push(move_event(&known, replica, "migrated"));
                 known.node = replica.node;
+            } else if known.is_leaving && known.is_back_from_drain(state, replica) {
+                // The replica of a Docker container keeps its ID when it starts again.
+                events.push(restart_event(replica));
             }
+            known.is_leaving = replica.is_leaving();
+            known.revision = replica.revision;
             if !replica.is_leaving() || known.reason.is_none() {
                 known.reason = reason_to_leave(state, replica);
             }
@@ -76,10 +84,7 @@ impl PlanObserver {
                 old.has_successor = true;
                 if old.node != replica.node {
                     events.push(move_event(old, replica, "moved"));
-                } else if old.reason == Some(LeaveReason::Drained)
-                    && old.revision == replica.revision
-                    && !state.desired.drained.contains(&replica.node)
-                {
+                } else if old.is_back_from_drain(state, replica) {
                     events.push(restart_event(replica));
                 }
             }
@@ -131,6 +136,14 @@ impl LeaveReason {
 impl KnownReplica {
     const fn needs_successor(&self) -> bool {
         self.reason.is_some() && !self.has_successor
+    }
+
+    /// Whether `new` runs the same version on the node that this replica had to leave for a drain, which is over.
+    fn is_back_from_drain(&self, state: &ScheduleState, new: &Replica) -> bool {
+        self.reason == Some(LeaveReason::Drained)
+            && self.revision == new.revision
+            && !new.is_leaving()
+            && !state.desired.drained.contains(&new.node)
     }
 }
 

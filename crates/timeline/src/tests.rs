@@ -205,28 +205,31 @@ fn a_replica_that_follows_its_pod_has_moved() {
 
 #[test]
 fn a_replica_that_has_stopped_for_a_drain_and_returns_to_its_node_has_restarted() {
-    let mut state = pod_on_node_1();
-    let mut observer = PlanObserver::default();
-    let mut successor = state.plan.replicas[0].clone();
-    successor.id += 1;
-    state.plan.number += 1;
-    observer.observe(&state);
+    // The replica of a Docker container keeps its ID.
+    for id_step in [1, 0] {
+        let mut state = pod_on_node_1();
+        let mut observer = PlanObserver::default();
+        let mut successor = state.plan.replicas[0].clone();
+        successor.id += id_step;
+        state.plan.number += 1;
+        observer.observe(&state);
 
-    state.desired.drained.insert(1);
-    state.plan.number += 1;
-    state.plan.replicas[0].phase = ReplicaPhase::Leaving(1);
-    observer.observe(&state);
-    // A node that boots meanwhile sees the old replica for the first time.
-    assert_eq!(PlanObserver::default().observe(&state), []);
+        state.desired.drained.insert(1);
+        state.plan.number += 1;
+        state.plan.replicas[0].phase = ReplicaPhase::Leaving(1);
+        observer.observe(&state);
+        // A node that boots meanwhile sees the old replica for the first time.
+        assert_eq!(PlanObserver::default().observe(&state), []);
 
-    state.desired.drained.clear();
-    state.plan.number += 1;
-    state.plan.replicas = vec![successor];
-    let text = "restarted web on node 1, whose drain had stopped it";
-    assert_eq!(
-        observer.observe(&state),
-        [event(EventKind::Restarted, text)]
-    );
+        state.desired.drained.clear();
+        state.plan.number += 1;
+        state.plan.replicas = vec![successor];
+        let text = "restarted web on node 1, whose drain had stopped it";
+        assert_eq!(
+            observer.observe(&state),
+            [event(EventKind::Restarted, text)]
+        );
+    }
 }
 
 #[test]
