@@ -194,7 +194,7 @@ fn reports_are_consistent_on_every_board() {
 fn reports_are_consistent_on_every_processor() {
     let processors = ["Nehalem", "EPYC", "max"];
     let configs = processors.map(|processor| config(Boot::Pvh, 2, 256).processor(processor));
-    // The test of boards uses the last processor.
+    // The short form leaves out `max`, because `reports_are_consistent_on_every_board` runs on it.
     let count = form::short_or_long(2, configs.len());
     check_all(&configs[..count]);
 }

@@ -1,6 +1,6 @@
 //! Runs the simulator's scenario files against a real kernel.
 //!
-//! The short form leaves out those that need a boot of their own and also run in the simulator.
+//! The short form skips a scenario that needs a boot of its own, if the simulator runs it too.
 
 use rayos_sim::scenario::{self, Scenario, TargetKind};
 use rayos_tests::form;

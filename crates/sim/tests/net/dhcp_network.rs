@@ -260,7 +260,7 @@ fn a_faulty_link_only_delays_leases() {
 
 #[test]
 fn a_kernel_survives_every_server_and_is_served_by_the_first_good_one() {
-    // The client alone meets every fault in `dhcp.rs`.
+    // The short form tries every fourth fault. `dhcp.rs` tests the client, without a kernel, against all of them.
     for fault in Fault::all().into_iter().step_by(short_or_long(4, 1)) {
         let mut lab = Lab::new(7, 1, Some(fault));
         lab.run_for(seconds(300));
