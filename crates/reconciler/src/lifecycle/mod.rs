@@ -12,7 +12,8 @@
 //!        otherwise        enabled while it stopped     it restarts
 //! ```
 //!
-//! `stop` is possible in every phase but `Idle`. A user's `start` goes from `Idle` straight to `Starting`.
+//! `stop` is possible in every phase but `Idle`. A user's `start` goes from `Idle` straight to `Starting`. `Wait` lists
+//! everything that a start can wait for.
 //!
 //! Two things are independent of the phase. The `Assignment` is what the plan wants of the workload. A `Freeze` holds
 //! the workload in any phase while the node has no lease. It is not `Phase::Paused`, so a user cannot end it, and it
@@ -110,11 +111,11 @@ pub struct AwaitedService {
 /// | not in the plan | a node with room, or a job | the planner's `grow` | the text of `RolloutProgress` |
 /// | not on the node | the lease, a migration, the image, or its name | the reconciler's `create`, then the kernel's | the state |
 /// | `Pending` | the lease, a predecessor, a power-off, or an `AwaitedService` | the reconciler's `start` | the awaited service |
-/// | `Starting` | one of these | the kernel's `update_wait`, then the runtime's `poll_start` | the image or the secret |
+/// | `Starting` | one of these, or the end of a `Freeze` | the kernel's `update_wait`, then the runtime's `poll_start` | the image or the secret |
 /// | `Restarting` | the end of its delay | `on_exit` | the last exit |
 ///
 /// The last three texts come from `Lifecycle::reason`. The kernel's `replica_status` puts them into the node's report,
-/// and its `replica_state` shows them. The other waits have no text.
+/// and `replica_state` in its `schedule/commands.rs` shows them. The other waits give the last exit, if there was one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wait {
     /// The image with this name has not reached the node.

@@ -209,7 +209,10 @@ impl Member {
     }
 
     pub(super) fn root(&self) -> Result<&VolumeName, &'static str> {
-        let container = self.container.as_ref().ok_or("a lease has no root disk")?;
+        let container = self
+            .container
+            .as_ref()
+            .ok_or("a mounted volume has no root disk")?;
         Ok(container.root.name())
     }
 
