@@ -40,14 +40,18 @@ fn world_with_disks(disks: Vec<DiskSettings>) -> World {
 }
 
 /// Damages the chosen pages of the block maps in a node's pool. The node should be off, or it has them in its cache.
-fn damage_map_pages(world: &mut World, node: usize, is_chosen: fn(&[u8]) -> bool) {
+///
+/// Returns the sectors whose first bit it has flipped.
+fn damage_map_pages(world: &mut World, node: usize, is_chosen: fn(&[u8]) -> bool) -> Vec<u64> {
     let disk = &mut world.machine(node).disks[0];
     let blocks = disk.durable_contents().chunks(BLOCK_BYTES).enumerate();
     let pages = blocks.filter(|(_, bytes)| bytes.starts_with(b"RMAP") && is_chosen(bytes));
-    for block in Vec::from_iter(pages.map(|(block, _)| block)) {
-        let sector = block * BLOCK_BYTES / SECTOR_BYTES;
-        disk.tamper(sector as u64, |bytes| bytes[0] ^= 1);
+    let sectors =
+        Vec::from_iter(pages.map(|(block, _)| (block * BLOCK_BYTES / SECTOR_BYTES) as u64));
+    for sector in &sectors {
+        disk.tamper(*sector, |bytes| bytes[0] ^= 1);
     }
+    sectors
 }
 
 #[track_caller]
