@@ -111,7 +111,7 @@ pub struct AwaitedService {
 /// | not in the plan | a node with room, or a job | the planner's `grow` | the text of `RolloutProgress` |
 /// | not on the node | the lease, a migration, the image, or its name | the reconciler's `create`, then the kernel's | the state |
 /// | `Pending` | the lease, a predecessor, a power-off, or an `AwaitedService` | the reconciler's `start` | the awaited service |
-/// | `Starting` | one of these, or the end of a `Freeze` | the kernel's `update_wait`, then the runtime's `poll_start` | the image or the secret |
+/// | `Starting` | a variant of this enum, or the end of a `Freeze` | the kernel's `update_wait`, then the runtime's `poll_start` | the image or the secret |
 /// | `Restarting` | the end of its delay | `on_exit` | the last exit |
 ///
 /// The last three texts come from `Lifecycle::reason`. The kernel's `replica_status` puts them into the node's report,

@@ -12,8 +12,8 @@
 //! | any of the cluster's that is retiring | killed | the reconciler's `retire_with` |
 //!
 //! A replica is exclusive if it has `--exclusive`, an ext4 or distributed volume, a pod or an address on the LAN, or if it
-//! is a job. A fence freezes the container, its `exec` commands, and the other containers in its sandbox. It ends a
-//! migration, which leaves the container on this node. None of the cluster's replicas starts without the lease.
+//! is a job. A fence freezes the container, its `exec` commands, and the other containers in its sandbox.
+//! If a Linux container is migrating away, the fence cancels the migration. No scheduled replica starts without the lease.
 //!
 //! With a new lease, the reconciler lifts the fence if the plan still has the container on this node. Otherwise it kills
 //! the container, which ends its whole sandbox.

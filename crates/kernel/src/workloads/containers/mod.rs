@@ -1,9 +1,10 @@
 //! Containers: isolated WebAssembly programs, and Linux images.
 //!
 //! Every container has the same life cycle, which `container.rs` joins with a process of its runtime. `runtime.rs` has
-//! the interface that the runtimes implement, and `subsystem.rs` the tick that drives them. `fence.rs` says what the
-//! loss of the node's lease does, and `rayos_reconciler::Wait` why a start waits. `docs/design/workloads.md` has
-//! a picture.
+//! the interface that the runtimes implement, and `subsystem.rs` the tick that drives them.
+//!
+//! See `fence.rs` for what happens when the node loses its lease, `rayos_reconciler::Wait` for why a start may wait, and
+//! `docs/design/workloads.md` for an overview.
 //!
 //! `exec` commands and exec probes run in temporary containers, which have a `parent`.
 //!

@@ -12,8 +12,8 @@
 //! 4. A case in the other files that `CHOOSERS` lists in that lint. Most of them fall back to WebAssembly, so the
 //!    compiler does not point them out.
 //! 5. If it has state for the whole node, a field in `Containers`, and a call in the `step` of `subsystem.rs`.
-//! 6. If it has layers or ext4 volumes, a way to tell its images and services from those of `linux`. Today `has_layers`
-//!    and `marked_runtime` mean Linux, and backups, snapshots and checks of ext4 call `linux` directly.
+//! 6. If it has layers or ext4 volumes, a way to tell its images and services from those of `linux`. `has_layers` and
+//!    `marked_runtime` assume Linux, and the code for backups, snapshots and ext4 checks calls `linux` directly.
 
 use super::container::Container;
 use super::probe::ProbeSettings;

@@ -66,8 +66,10 @@ impl Home {
         sectors
     }
 
-    /// Makes reads of the layer fail, without the pool marking it as damaged. A sector that makes its disk reset does
-    /// that, but the simulated disk has none. A block whose checksum is inverted (*poisoned*) has the same effect.
+    /// Makes reads of the layer fail without marking the layer as damaged.
+    ///
+    /// On a real disk, that happens if reading a sector resets the disk. The simulated disk has no such fault, so this
+    /// inverts a block's checksum, which the pool treats as a *poisoned* block.
     fn poison_layer(&mut self) {
         /// Inverts the CRC-32C of a block when it replaces the zeros at its end.
         const POISON: [u8; 4] = [0x54, 0x64, 0x1f, 0x64];
