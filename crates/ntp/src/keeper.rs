@@ -6,7 +6,8 @@
 //!
 //! Invariants: the clock is stepped only when it first agrees with the voters, when it first gets a server's time,
 //! when an administrator sets the date, when it is known to be wrong, and when it stays more than `SLEW_OFFSET_MAX`
-//! from a server's time. All other corrections are slewed. The time since boot is never changed.
+//! from the time of a server or of a majority of the voters. All other corrections are slewed. The time since boot is
+//! never changed.
 
 use crate::{NtpClient, NtpContext, NtpKey, NtpSample, TimeServers};
 use alloc::vec::Vec;
@@ -88,7 +89,7 @@ pub struct TimeKeeper {
     rate_span: Duration,
     /// Whether the clock has been set to a server's time, directly or through a voter.
     is_synchronized: bool,
-    /// Since when the clock has been more than `SLEW_OFFSET_MAX` from a server's time.
+    /// Since when the clock has been more than `SLEW_OFFSET_MAX` from the time of a server or of a majority.
     far_off_since: Option<Instant>,
     /// See `ClockRank::generation`.
     generation: u32,
@@ -196,7 +197,7 @@ impl TimeKeeper {
         self.is_synchronized = true;
     }
 
-    /// Returns whether the clock has been too far from a server's `time` for `STEPOUT`, and assumes that it is stepped.
+    /// Returns whether the clock has been too far from a trusted `time` for `STEPOUT`, and assumes that it is stepped.
     fn maybe_step_out(&mut self, now: Instant, time: WallTime) -> bool {
         if self.is_within(now, time, SLEW_OFFSET_MAX) {
             self.far_off_since = None;
@@ -266,7 +267,13 @@ impl TimeKeeper {
 
         self.generation = generation.max(1);
         self.is_synchronized |= has_server;
-        let is_stepped_out = has_server && self.maybe_step_out(now, time);
+
+        // Of two voters that disagree, either may be the wrong one, so only a majority counts as much as a server.
+        let is_trusted = has_server || count_near(&clocks, time) > peers.voter_count / 2;
+        if !is_trusted {
+            self.far_off_since = None;
+        }
+        let is_stepped_out = is_trusted && self.maybe_step_out(now, time);
         self.move_to_peers(now, time, is_step || is_stepped_out);
     }
 
@@ -319,6 +326,14 @@ fn median(clocks: &[PeerClock], own: Option<WallTime>) -> Option<WallTime> {
     let is_upper_nearer = own.is_some_and(|it| it.as_nanos() > lower.midpoint(upper));
     let nanos = if is_upper_nearer { upper } else { lower };
     Some(WallTime::from_nanos(nanos))
+}
+
+/// Counts the clocks that are at most `SLEW_OFFSET_MAX` from `time`.
+fn count_near(clocks: &[PeerClock], time: WallTime) -> usize {
+    let times = clocks.iter().filter_map(|it| it.time);
+    let offsets = times.map(|it| it.as_nanos().abs_diff(time.as_nanos()));
+    let near = offsets.filter(|it| *it <= SLEW_OFFSET_MAX.as_nanos());
+    near.count()
 }
 
 #[cfg(test)]
@@ -507,6 +522,26 @@ mod tests {
         nodes.push(Node::new(-YEAR, 0));
         assert_eq!(run(&mut nodes, 3, 70..80), 0);
         assert_eq!(nodes[2].error_ms(80), 0);
+    }
+
+    #[test]
+    fn a_clock_that_stays_far_from_a_majority_is_stepped_but_one_voter_of_two_steps_no_other() {
+        for error in [-YEAR, YEAR] {
+            let mut nodes = [0; 3].map(|drift_ppm| Node::new(0, drift_ppm));
+            run(&mut nodes, 3, 0..10);
+            let now = nodes[0].now(10);
+            let time = WallTime::from_secs((START_SECS + 10).saturating_add_signed(error));
+            nodes[0].keeper.clock.set(now, time, TimeSource::Cluster);
+
+            run(&mut nodes[..2], 2, 10..1_000);
+            assert!(nodes.iter().all(|it| it.steps == 0));
+
+            run(&mut nodes, 3, 1_000..1_299);
+            assert_eq!(nodes[0].steps, 0);
+            run(&mut nodes, 3, 1_299..1_310);
+            assert_eq!(nodes.each_ref().map(|it| it.steps), [1, 0, 0]);
+            assert!(run(&mut nodes, 3, 3_000..3_010) < 100);
+        }
     }
 
     #[test]
