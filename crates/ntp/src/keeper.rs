@@ -23,6 +23,8 @@ const LARGE_OFFSET: Duration = Duration::from_secs(1);
 const SLEW_OFFSET_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a difference above `SLEW_OFFSET_MAX` must last before the clock is stepped (RFC 5905, 11.3).
 const STEPOUT: Duration = Duration::from_secs(5 * 60);
+/// The same for a difference from a majority of the voters, which is surer than a server's reply.
+const MAJORITY_STEPOUT: Duration = Duration::from_secs(60);
 /// Slews by 8.3 %, which is also chrony's limit.
 const FAST_SLEW_DIVISOR: i64 = 12;
 /// Slews by 0.5 %. That outruns a badly measured TSC, but a node whose clock fails cannot pull the others far.
@@ -181,7 +183,7 @@ impl TimeKeeper {
     }
 
     fn follow_server(&mut self, now: Instant, time: WallTime, source: TimeSource) {
-        let is_step = self.maybe_step_out(now, time) || !self.is_synchronized;
+        let is_step = self.maybe_step_out(now, time, STEPOUT) || !self.is_synchronized;
         let adjustment = if is_step {
             self.far_off_since = None;
             self.clock.set(now, time, source)
@@ -197,14 +199,14 @@ impl TimeKeeper {
         self.is_synchronized = true;
     }
 
-    /// Returns whether the clock has been too far from a trusted `time` for `STEPOUT`, and assumes that it is stepped.
-    fn maybe_step_out(&mut self, now: Instant, time: WallTime) -> bool {
+    /// Returns whether the clock has been too far from a trusted `time` for `stepout`, and assumes that it is stepped.
+    fn maybe_step_out(&mut self, now: Instant, time: WallTime, stepout: Duration) -> bool {
         if self.is_within(now, time, SLEW_OFFSET_MAX) {
             self.far_off_since = None;
             return false;
         }
         self.far_off_since.get_or_insert(now);
-        let expired = self.far_off_since.take_if(|since| now >= *since + STEPOUT);
+        let expired = self.far_off_since.take_if(|since| now >= *since + stepout);
         expired.is_some()
     }
 
@@ -268,12 +270,15 @@ impl TimeKeeper {
         self.generation = generation.max(1);
         self.is_synchronized |= has_server;
 
-        // Of two voters that disagree, either may be the wrong one, so only a majority counts as much as a server.
-        let is_trusted = has_server || count_near(&clocks, time) > peers.voter_count / 2;
-        if !is_trusted {
+        let is_stepped_out = if has_server {
+            self.maybe_step_out(now, time, STEPOUT)
+        } else if count_near(&clocks, time) > peers.voter_count / 2 {
+            self.maybe_step_out(now, time, MAJORITY_STEPOUT)
+        } else {
+            // Of two voters that disagree, either may be the wrong one.
             self.far_off_since = None;
-        }
-        let is_stepped_out = is_trusted && self.maybe_step_out(now, time);
+            false
+        };
         self.move_to_peers(now, time, is_step || is_stepped_out);
     }
 
@@ -536,9 +541,9 @@ mod tests {
             run(&mut nodes[..2], 2, 10..1_000);
             assert!(nodes.iter().all(|it| it.steps == 0));
 
-            run(&mut nodes, 3, 1_000..1_299);
+            run(&mut nodes, 3, 1_000..1_059);
             assert_eq!(nodes[0].steps, 0);
-            run(&mut nodes, 3, 1_299..1_310);
+            run(&mut nodes, 3, 1_059..1_070);
             assert_eq!(nodes.each_ref().map(|it| it.steps), [1, 0, 0]);
             assert!(run(&mut nodes, 3, 3_000..3_010) < 100);
         }
