@@ -255,7 +255,7 @@ impl SimMachine {
     }
 
     /// The memory that is left for virtual machines.
-    fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         (self.heap.free_frames().load(Relaxed) * PAGE_BYTES) as u64
     }
 

@@ -8,7 +8,11 @@ use super::rules::Rule;
 use crate::chaos::Sim;
 use crate::guest::{Action, Observation, Record};
 use rayos_base::time::Instant;
+use rayos_platform::memory::guest::ELASTIC_WATERMARK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// With less free memory, a node's containers wait for more, or soon will.
+const FULL_BYTES: u64 = 2 * ELASTIC_WATERMARK_BYTES as u64;
 
 pub(super) type Records = BTreeSet<Record>;
 
@@ -103,10 +107,15 @@ impl History {
         run.state == RunState::Running && self.latest.get(&run.name) == Some(&id)
     }
 
-    pub fn begin_episode(&mut self, is_calm: bool) {
+    pub fn begin_episode(&mut self, sim: &Sim, is_calm: bool) {
+        // A node kills for memory only after a while. So the kill for a start that was too large may be yet to come.
+        let is_full = |node| sim.world().machine(node).free_bytes() < FULL_BYTES;
+        let has_starts = self.episode.has_starts && sim.running().into_iter().any(is_full);
+
         let going_on = self.runs.iter().filter(|it| self.is_going_on(*it.0));
         self.episode = Episode {
             is_calm,
+            has_starts,
             inherited: going_on.map(|(id, run)| (*id, run.machine)).collect(),
             ..Episode::default()
         };

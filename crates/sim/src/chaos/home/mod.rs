@@ -172,7 +172,7 @@ impl Home {
     async fn run_episode(&self, sim: &Sim, operation: owner::Operation, is_calm: bool) -> bool {
         let weather = if is_calm { "calm" } else { "with faults" };
         sim.trace(format_args!("EPISODE {}, {weather}", operation.name));
-        self.history.borrow_mut().begin_episode(is_calm);
+        self.history.borrow_mut().begin_episode(sim, is_calm);
 
         let episode = async {
             let mut tasks: Vec<Task<'_>> = vec![Box::pin(self.operate(sim, operation))];
