@@ -23,7 +23,8 @@ const LARGE_OFFSET: Duration = Duration::from_secs(1);
 const SLEW_OFFSET_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a difference above `SLEW_OFFSET_MAX` must last before the clock is stepped (RFC 5905, 11.3).
 const STEPOUT: Duration = Duration::from_secs(5 * 60);
-/// The same for a difference from a majority of the voters, which is surer than a server's reply.
+/// Replaces `STEPOUT` when no voter has a time server. It is shorter, because a majority of clocks must agree, whereas a
+/// server is a single source.
 const MAJORITY_STEPOUT: Duration = Duration::from_secs(60);
 /// Slews by 8.3 %, which is also chrony's limit.
 const FAST_SLEW_DIVISOR: i64 = 12;
@@ -91,7 +92,7 @@ pub struct TimeKeeper {
     rate_span: Duration,
     /// Whether the clock has been set to a server's time, directly or through a voter.
     is_synchronized: bool,
-    /// Since when the clock has been more than `SLEW_OFFSET_MAX` from the time of a server or of a majority.
+    /// When the offset from a server, or from a majority of the voters, first exceeded `SLEW_OFFSET_MAX`.
     far_off_since: Option<Instant>,
     /// See `ClockRank::generation`.
     generation: u32,
@@ -199,7 +200,9 @@ impl TimeKeeper {
         self.is_synchronized = true;
     }
 
-    /// Returns whether the clock has been too far from a trusted `time` for `stepout`, and assumes that it is stepped.
+    /// Returns `true` once the offset from `time` has exceeded `SLEW_OFFSET_MAX` for the duration `stepout`.
+    ///
+    /// The caller must then step the clock, because this restarts the wait.
     fn maybe_step_out(&mut self, now: Instant, time: WallTime, stepout: Duration) -> bool {
         if self.is_within(now, time, SLEW_OFFSET_MAX) {
             self.far_off_since = None;
@@ -275,7 +278,7 @@ impl TimeKeeper {
         } else if count_near(&clocks, time) > peers.voter_count / 2 {
             self.maybe_step_out(now, time, MAJORITY_STEPOUT)
         } else {
-            // Of two voters that disagree, either may be the wrong one.
+            // Without a majority that agrees, this node's clock may be the right one, so do not step it.
             self.far_off_since = None;
             false
         };

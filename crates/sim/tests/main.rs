@@ -41,7 +41,7 @@ fn world_with_disks(disks: Vec<DiskSettings>) -> World {
 
 /// Damages the chosen pages of the block maps in a node's pool. The node should be off, or it has them in its cache.
 ///
-/// Returns the sectors whose first bit it has flipped.
+/// Returns the damaged sectors. Flipping the lowest bit of a sector's first byte repairs it.
 fn damage_map_pages(world: &mut World, node: usize, is_chosen: fn(&[u8]) -> bool) -> Vec<u64> {
     let disk = &mut world.machine(node).disks[0];
     let blocks = disk.durable_contents().chunks(BLOCK_BYTES).enumerate();

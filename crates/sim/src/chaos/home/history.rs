@@ -11,7 +11,7 @@ use rayos_base::time::Instant;
 use rayos_platform::memory::guest::ELASTIC_WATERMARK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// With less free memory, a node's containers wait for more, or soon will.
+/// A node with less free memory counts as full: its containers wait for memory, or are about to.
 const FULL_BYTES: u64 = 2 * ELASTIC_WATERMARK_BYTES as u64;
 
 pub(super) type Records = BTreeSet<Record>;

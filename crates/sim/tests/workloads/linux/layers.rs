@@ -71,7 +71,7 @@ impl Home {
     /// On a real disk, that happens if reading a sector resets the disk. The simulated disk has no such fault, so this
     /// inverts a block's checksum, which the pool treats as a *poisoned* block.
     fn poison_layer(&mut self) {
-        /// Inverts the CRC-32C of a block when it replaces the zeros at its end.
+        /// Writing these bytes over the four zeros at the end of a block inverts the block's CRC-32C.
         const POISON: [u8; 4] = [0x54, 0x64, 0x1f, 0x64];
         let disk = &mut self.site.world.machine(0).disks[0];
         let mut blocks = disk.durable_contents().chunks(BLOCK_BYTES);
